@@ -547,7 +547,7 @@ impl<D: Disk> Engine<D> {
             events.push(Event::LogStart { log_start: self.log.index().start() });
         }
         self.free_slots();
-        let has_sent = self.send_frames(now_us, events) | self.send_values(events);
+        let has_sent = self.send_frames(now_us, events) | self.send_values(now_us, events);
         let (reads, mut context) = self.reads_with_context();
         reads.advance(&mut context);
         events.append(&mut self.pending_events);

@@ -587,6 +587,18 @@ impl Log {
         None
     }
 
+    /// Builds a frame that opens a new segment in `slot`, although the open one may have room.
+    /// Returns `None` while writes are in flight.
+    pub(crate) fn roll_early(
+        &mut self,
+        now_us: u64,
+        slot: u32,
+        cache: &mut dyn FrameCache,
+    ) -> Option<BuiltFrame> {
+        let kind = if self.queue.is_empty() { FrameKind::Note } else { FrameKind::Data };
+        self.start(now_us, true, Some(slot), kind, cache)
+    }
+
     /// Returns the time at which a timer next makes [`Log::next_frame`] produce a disk write
     /// (frame). There is no deadline while the log waits for a free log file. There is also none
     /// while in-flight writes must finish before a new segment can be opened.

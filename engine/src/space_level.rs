@@ -70,11 +70,15 @@ impl SpaceGauge {
         (room != std::mem::replace(&mut self.room, room)).then_some(room)
     }
 
+    /// Whether the log is in the last quarter of its segment, which is reserved for Raft's own
+    /// entries if no further log file is available.
+    pub(crate) fn is_in_raft_reserve(&self, open_bytes_left: u64) -> bool {
+        open_bytes_left < self.slot_bytes / 4
+    }
+
     fn of(&self, inputs: SpaceInputs) -> SpaceLevel {
         let is_spent = self.budget_bytes_left(inputs.consumed_bytes) == 0;
-        // If no further log file is available, the last quarter of the current one is reserved for
-        // Raft's own entries.
-        let is_at_end = inputs.is_exhausted && inputs.open_bytes_left < self.slot_bytes / 4;
+        let is_at_end = inputs.is_exhausted && self.is_in_raft_reserve(inputs.open_bytes_left);
         match inputs.is_starved {
             true if mutant::is(Mutant::PaceIgnored) => SpaceLevel::Low,
             false => SpaceLevel::Plenty,

@@ -204,16 +204,17 @@ impl<D: Disk> Engine<D> {
     /// Submits the next write to the value log, which stores values outside Raft log entries.
     /// Returns whether a write was submitted. The garbage collector's values go first, because
     /// moving them frees log files. Repaired values, a snapshot's values and history follow.
-    pub(super) fn send_values(&mut self, events: &mut Vec<Event>) -> bool {
+    pub(super) fn send_values(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
         let waits_behind_snapshot = mutant::is(Mutant::CleanerBehindSnapshot)
             && self.values.has_waiting(ValuesOwner::Snapshot);
-        (!waits_behind_snapshot && self.send_values_of(ValuesOwner::Cleaner, events))
-            || self.send_values_of(ValuesOwner::Repair, events)
-            || self.send_values_of(ValuesOwner::Snapshot, events)
-            || self.send_values_of(ValuesOwner::History, events)
+        let mut send = |owner| self.send_values_of(owner, now_us, events);
+        (!waits_behind_snapshot && send(ValuesOwner::Cleaner))
+            || send(ValuesOwner::Repair)
+            || send(ValuesOwner::Snapshot)
+            || send(ValuesOwner::History)
     }
 
-    fn send_values_of(&mut self, owner: ValuesOwner, events: &mut Vec<Event>) -> bool {
+    fn send_values_of(&mut self, owner: ValuesOwner, now_us: u64, events: &mut Vec<Event>) -> bool {
         if !self.values.has_waiting(owner) {
             return false;
         }
@@ -223,6 +224,13 @@ impl<D: Disk> Engine<D> {
         };
         let may_grow = owner != ValuesOwner::History || !self.slots.is_starved();
         let ready_slot = self.slots.ready_for(purpose).filter(|_| may_grow);
+        if let Some(slot) = ready_slot.filter(|_| self.would_block_log(owner)) {
+            let Some(built) = self.log.roll_early(now_us, slot, &mut self.warming) else {
+                return false;
+            };
+            self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
+            return true;
+        }
         let Some(built) =
             self.values.next_frame(owner, ready_slot, self.capture_seq, &mut self.warming)
         else {
@@ -233,6 +241,17 @@ impl<D: Disk> Engine<D> {
             self.report_placed_values(events);
         }
         true
+    }
+
+    /// Whether `owner` is about to take the last slot that entries may use, although the log needs
+    /// it. Only checkpoints free slots, and each checkpoint needs a new entry. A snapshot is
+    /// exempt, because dropping its values frees their slots without a checkpoint.
+    fn would_block_log(&self, owner: ValuesOwner) -> bool {
+        owner != ValuesOwner::Snapshot
+            && self.slots.is_starved()
+            && self.slots.ready_for_entries() == 1
+            && self.gauge.is_in_raft_reserve(self.log.open_bytes_left())
+            && self.values.needs_slot(owner)
     }
 
     /// Whether the garbage collector has work to do. Call this before each [`Engine::clean`].

@@ -8,8 +8,8 @@ use engine::disk::simulated::SimFaults;
 use engine::format::slot_path;
 use engine::fuzzing::{World, body_of, small_options};
 use engine::{
-    CheckpointOrigin, Entry, Event, Location, OnDamage, Position, StoredValue, ValueBatch,
-    ValueIndex, ValueRequest, values_in,
+    CheckpointOrigin, Entry, Event, Location, OnDamage, Position, SpaceLevel, StoredValue,
+    ValueBatch, ValueIndex, ValueRequest, values_in,
 };
 
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
@@ -461,6 +461,64 @@ fn zero_base_rate_copies_only_during_writes() {
     assert_eq!(world.engine().status().values_moved, moved);
     mix_of_cold_and_hot(&mut store, &mut world, 8);
     assert!(world.engine().status().values_moved > moved, "writes earn copy credit");
+}
+
+/// Returns a store with half-empty log files on a full disk. The log is at the end of its segment,
+/// and the garbage collector has not run yet.
+fn full_at_the_end_of_a_segment() -> (World, Store) {
+    let (mut world, mut store) = (eager(), Store::default());
+    world.options.clean_below_percent = 1;
+    (world.options.slots_to_free, world.options.slots_to_keep) = (2, 2);
+    world.open_and_check("with a reserve");
+    (0..200).for_each(|key| store.put(&mut world, &[key], 60_000));
+    store.checkpoint(&mut world, 0);
+    store.put(&mut world, &(0..200).step_by(2).collect::<Vec<_>>(), 0);
+    store.checkpoint(&mut world, 0);
+    store.clean(&mut world);
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
+    for key in 1_000.. {
+        store.put(&mut world, &[key], 100);
+        world.settle();
+        let engine = world.engine();
+        let last = engine.location(engine.status().last.index).unwrap();
+        if engine.space_level() != SpaceLevel::Plenty && last.offset() > (1 << 20) - 16_384 {
+            break;
+        }
+    }
+    store.apply(&mut world);
+    (world, store)
+}
+
+/// Regression: the garbage collector took every free log file that entries may use. Its victims
+/// were never freed, because the log had no room for the entries that two checkpoints need.
+#[test]
+fn cleaner_leaves_room_for_entries_on_a_full_disk() {
+    let (mut world, mut store) = full_at_the_end_of_a_segment();
+    for _ in 0..8 {
+        (0..500).for_each(|_| store.turn(&mut world));
+        store.put(&mut world, &[0], 0);
+        world.settle();
+        store.checkpoint(&mut world, 0);
+    }
+    assert_eq!(world.engine().space_level(), SpaceLevel::Plenty);
+    world.disk.crash();
+    store.reopen(&mut world, "after a power cut");
+    store.check(&mut world, "after a power cut");
+}
+
+#[test]
+fn repairs_leave_room_for_entries_on_a_full_disk() {
+    let (mut world, mut store) = full_at_the_end_of_a_segment();
+    for _ in 0..20 {
+        let mut batch = ValueBatch::default();
+        batch.push(b"repaired", &vec![7; 200_000], 0);
+        world.engine().append_repaired_values(batch);
+    }
+    world.turn_until("the reserve", |world| world.engine().status().slots_ready == 2);
+    for _ in 0..8 {
+        store.put(&mut world, &[0], 0);
+        world.settle();
+    }
 }
 
 /// Regression: an incoming snapshot and the garbage collector shared one write queue. On a full
