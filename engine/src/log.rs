@@ -589,12 +589,15 @@ impl Log {
 
     /// Builds a frame that opens a new segment in `slot`, although the open one may have room.
     /// Returns `None` while writes are in flight.
+    ///
+    /// Requires: the open segment is in its last quarter. Recovery expects no earlier roll.
     pub(crate) fn roll_early(
         &mut self,
         now_us: u64,
         slot: u32,
         cache: &mut dyn FrameCache,
     ) -> Option<BuiltFrame> {
+        assert!(self.open_bytes_left() < self.options.slot_bytes / 4);
         let kind = if self.queue.is_empty() { FrameKind::Note } else { FrameKind::Data };
         self.start(now_us, true, Some(slot), kind, cache)
     }

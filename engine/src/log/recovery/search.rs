@@ -19,8 +19,8 @@
 //! With [`crate::Options::defers_verification`], a valid or blank slot is only probed if the writer
 //! cannot have taken it next:
 //!
-//! - The writer leaves a segment only if the next frame does not fit, or if recovery found a torn
-//!   write or a peer's checkpoint. Otherwise it has taken no slot.
+//! - The writer leaves a segment only if the largest frame would not fit, or if recovery found a
+//!   torn write or a peer's checkpoint. Otherwise it has taken no slot.
 //! - It never takes a slot that holds log after the older checkpoint.
 //! - It takes the lowest free slot. Of the lower blank slots, only one can have been in use: by a
 //!   value segment whose first write was in flight.
