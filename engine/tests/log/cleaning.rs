@@ -463,13 +463,51 @@ fn zero_base_rate_copies_only_during_writes() {
     assert!(world.engine().status().values_moved > moved, "writes earn copy credit");
 }
 
-/// Returns a store with half-empty log files on a full disk. The log is at the end of its segment,
-/// and the garbage collector has not run yet.
-fn full_at_the_end_of_a_segment() -> (World, Store) {
-    let (mut world, mut store) = (eager(), Store::default());
+/// Returns an engine that has reserved log files, and collects garbage only on a full disk.
+fn with_reserve() -> World {
+    let mut world = eager();
     world.options.clean_below_percent = 1;
     (world.options.slots_to_free, world.options.slots_to_keep) = (2, 2);
     world.open_and_check("with a reserve");
+    world
+}
+
+/// Checks that garbage collection and checkpoints free space. Each checkpoint needs a new entry.
+fn assert_space_returns(world: &mut World, store: &mut Store) {
+    for _ in 0..8 {
+        (0..500).for_each(|_| store.turn(world));
+        store.put(world, &[0], 0);
+        world.settle();
+        store.checkpoint(world, 0);
+    }
+    assert_eq!(world.engine().space_level(), SpaceLevel::Plenty);
+}
+
+/// Regression: the live values of a run fit in one log file only without their padding. The run
+/// then waited forever for a second file.
+#[test]
+fn one_free_slot_is_enough_for_a_run() {
+    let (mut world, mut store) = (with_reserve(), Store::default());
+    for round in 0..12 {
+        store.put(&mut world, &[500 + round], 149_000);
+        (0..4).for_each(|hot| store.put(&mut world, &[1_000 + hot], 200_000));
+        store.checkpoint(&mut world, 0);
+    }
+    store.clean(&mut world);
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
+    let mut keys = 2_000..;
+    while world.engine().status().slots_ready > 2 {
+        store.put(&mut world, &[keys.next().unwrap()], 200_000);
+        world.settle();
+    }
+    assert_space_returns(&mut world, &mut store);
+    store.check(&mut world, "with free space");
+}
+
+/// Returns a store with half-empty log files on a full disk. The log is at the end of its segment,
+/// and the garbage collector has not run yet.
+fn full_at_the_end_of_a_segment() -> (World, Store) {
+    let (mut world, mut store) = (with_reserve(), Store::default());
     (0..200).for_each(|key| store.put(&mut world, &[key], 60_000));
     store.checkpoint(&mut world, 0);
     store.put(&mut world, &(0..200).step_by(2).collect::<Vec<_>>(), 0);
@@ -494,18 +532,13 @@ fn full_at_the_end_of_a_segment() -> (World, Store) {
 #[test]
 fn cleaner_leaves_room_for_entries_on_a_full_disk() {
     let (mut world, mut store) = full_at_the_end_of_a_segment();
-    for _ in 0..8 {
-        (0..500).for_each(|_| store.turn(&mut world));
-        store.put(&mut world, &[0], 0);
-        world.settle();
-        store.checkpoint(&mut world, 0);
-    }
-    assert_eq!(world.engine().space_level(), SpaceLevel::Plenty);
+    assert_space_returns(&mut world, &mut store);
     world.disk.crash();
     store.reopen(&mut world, "after a power cut");
     store.check(&mut world, "after a power cut");
 }
 
+/// Regression: repaired values took the last log file that entries may use.
 #[test]
 fn repairs_leave_room_for_entries_on_a_full_disk() {
     let (mut world, mut store) = full_at_the_end_of_a_segment();
@@ -526,12 +559,7 @@ fn repairs_leave_room_for_entries_on_a_full_disk() {
 /// its writes were queued behind the snapshot's.
 #[test]
 fn snapshot_does_not_block_cleaner() {
-    let (mut world, mut store) = (eager(), Store::default());
-    // Set the garbage collection threshold to 1% live data, so that collection starts only when the
-    // disk is full.
-    world.options.clean_below_percent = 1;
-    (world.options.slots_to_free, world.options.slots_to_keep) = (2, 2);
-    world.open_and_check("with a reserve");
+    let (mut world, mut store) = (with_reserve(), Store::default());
     for round in 0..20 {
         (0..12).for_each(|hot| store.put(&mut world, &[1_000 + hot], 60_000));
         store.put(&mut world, &[500 + round], 60_000);

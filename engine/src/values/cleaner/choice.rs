@@ -21,6 +21,10 @@ const VICTIMS_MAX: usize = 8;
 /// A log file that is more than this percent live is never garbage-collected.
 const LIVE_PERCENT_MAX: u64 = 90;
 
+/// The live values of one run take at most this percent of a log file, and headers and padding take
+/// less than the rest. A full disk may offer only one file, and an unfinished run frees none.
+const RUN_PERCENT_MAX: u64 = 95;
+
 impl Candidate {
     /// Cost-benefit score: (1 - u) * age / (1 + u), where u is the live fraction. Uses integers to
     /// be deterministic.
@@ -60,7 +64,7 @@ pub(crate) fn choose(
     let fits = |candidate: &Candidate| {
         let is_first = bytes == 0;
         bytes += candidate.live_bytes;
-        is_first || bytes <= slot_bytes
+        is_first || bytes * 100 <= slot_bytes * RUN_PERCENT_MAX
     };
     let victims: Vec<Candidate> =
         candidates.iter().copied().take_while(fits).take(VICTIMS_MAX).collect();
