@@ -69,7 +69,7 @@ TEST_SIZES = {
     "RAFT_TOPOLOGY_ROUNDS": 20,
 }
 # A Rust test belongs to the first part whose filter is in its name. The last filter matches every name. The values are seconds.
-TEST_PARTS = {"sim::": 240, "processes::": 180, "images::": 120, "mutants::": 120, "recovery::": 300, "model": 300, "": 420}
+TEST_PARTS = {"sim::": 90, "processes::": 120, "images::": 90, "mutants::": 40, "recovery::": 350, "model": 130, "": 550}
 # These parts spend most of their time in one test.
 SERIAL_TEST_PARTS = ("recovery::", "model")
 
@@ -181,7 +181,7 @@ def rust_tests() -> Iterator[Check]:
     for number in range(1, MUTANT_PARTS + 1):
         test = f"cargo test --workspace --test integration -- --include-ignored --nocapture {MUTANT_TEST}"
         command = f"HOLDFAST_MUTANT_PART={number}/{MUTANT_PARTS} {test}"
-        yield Check(f"mutants-{number}", command, 300, group=Group.RELEASE, unread=UNREAD_BY_MUTANTS, shares_machine=True)
+        yield Check(f"mutants-{number}", command, 200, group=Group.RELEASE, unread=UNREAD_BY_MUTANTS, shares_machine=True)
 
 
 def upgrades() -> Iterator[Check]:

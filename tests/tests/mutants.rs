@@ -53,7 +53,7 @@ fn is_caught(catch: &Catch) -> bool {
     true
 }
 
-/// The mutants of this run. Testing all takes an hour, so `HOLDFAST_MUTANT_PART=2/12` selects the
+/// The mutants of this run. Testing all takes long, so `HOLDFAST_MUTANT_PART=2/12` selects the
 /// second of twelve parts, and `HOLDFAST_MUTANT_NAMES=A,B` selects mutants by name.
 fn selected() -> Vec<&'static Catch> {
     let text = std::env::var("HOLDFAST_MUTANT_PART").unwrap_or_else(|_| "1/1".to_owned());
