@@ -38,5 +38,9 @@ pub const APPEND_LEVEL: u16 = 8;
 /// [`CompactPart`](crate::Command::CompactPart), and snapshots have version 6 from this level on.
 pub const FEED_LEVEL: u16 = 9;
 
+/// From this feature level on, a node may return log files to the file system, and the cluster
+/// stores its history retention.
+pub const CAPACITY_LEVEL: u16 = 10;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = FEED_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = CAPACITY_LEVEL;
