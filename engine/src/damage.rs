@@ -106,6 +106,11 @@ pub enum Proof {
         /// The last frame that was durable when the checkpoint began.
         durable_seq: u64,
     },
+    /// `META` records that the invalid frame was durable when the log was closed.
+    Closed {
+        /// The last frame with data when the log was closed.
+        durable_seq: u64,
+    },
 }
 
 impl fmt::Display for Proof {
@@ -121,6 +126,9 @@ impl fmt::Display for Proof {
                     "a frame in seg/{slot:08x}.seg records that frames up to {durable_seq} were \
                      durable"
                 )
+            }
+            Proof::Closed { durable_seq } => {
+                write!(f, "META records that frames up to {durable_seq} were durable")
             }
             Proof::Checkpoint { index, durable_seq } => {
                 write!(

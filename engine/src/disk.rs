@@ -363,6 +363,10 @@ pub(crate) use forward_queries;
 /// The time between two attempts to find space on a full file system, in microseconds.
 pub(crate) const RETRY_US: u64 = 1_000_000;
 
+/// A deleted file is truncated in steps of this size. Discarding 512 MiB at once stalls the device,
+/// and with it commits, for tens of milliseconds.
+pub(crate) const SHRINK_BYTES: u64 = 8 << 20;
+
 /// Returns whether `error` reports a full file system, an exceeded quota or a file size limit.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(

@@ -14,21 +14,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::checkpoint::reserve::Spare;
+use self::meta::MetaUpdates;
+use crate::checkpoint::reserve::{Forecast, Spare};
 use crate::checkpoint::retention::Retained;
 use crate::checkpoint::writer::CheckpointWriter;
 use crate::damage::FaultyRange;
-use crate::disk::blocking::Blocking;
 use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
 use crate::disk::owner::Owner;
 use crate::disk::region::RegionWriter;
-use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync, is_full};
-use crate::error::{EngineError, Fault, OpenError};
+use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync};
+use crate::error::{EngineError, Fault};
 use crate::event::{Event, Status};
-use crate::format::{META_APPLICATION_BYTES_MAX, slot_path};
+use crate::format::slot_path;
 use crate::log::{Acknowledged, Log};
-use crate::meta;
 use crate::mutant::{self, Mutant};
 use crate::reads::{self, Reads};
 use crate::scrub::{self, Scrub};
@@ -42,6 +41,7 @@ use crate::values::warming::Warming;
 use crate::values::writer::ValueLog;
 
 mod checkpoints;
+mod meta;
 mod space;
 mod values;
 
@@ -51,6 +51,7 @@ pub struct Engine<D: Disk> {
     /// The directory's path, for error messages.
     dir: String,
     meta: Meta,
+    meta_updates: MetaUpdates,
     log: Log,
     slots: SlotTable,
     retained: Retained,
@@ -63,8 +64,10 @@ pub struct Engine<D: Disk> {
     /// Which kind of checkpoint is being written into the spare file, if any. The spare file is
     /// preallocated to reserve space for the next checkpoint.
     spare_lent_to: Option<CheckpointOrigin>,
-    /// Body size that the caller expects for the next checkpoint.
-    expected_bytes: u64,
+    forecast: Forecast,
+    returns: space::Returns,
+    /// See [`Engine::expect_relief`].
+    relief_bytes: u64,
     /// The log is not purged beyond this index, although no checkpoint needs it.
     keeps_log_after: Option<u64>,
     reader: Reader,
@@ -145,6 +148,7 @@ impl<D: Disk> Engine<D> {
             disk,
             dir,
             meta,
+            meta_updates: MetaUpdates::default(),
             log,
             slots,
             retained,
@@ -153,7 +157,9 @@ impl<D: Disk> Engine<D> {
             cleaning,
             spare,
             spare_lent_to: None,
-            expected_bytes: 0,
+            forecast: Forecast::default(),
+            returns: space::Returns::Forbidden,
+            relief_bytes: 0,
             keeps_log_after: None,
             reader,
             warming,
@@ -170,40 +176,6 @@ impl<D: Disk> Engine<D> {
             pending_events: Vec::new(),
             gauge,
             halted: None,
-        }
-    }
-
-    /// The directory's identity and application metadata.
-    pub fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    /// Atomically and durably replaces the application metadata in `META`. Blocks, so use it only
-    /// for rare changes.
-    ///
-    /// Errors: [`EngineError::NoSpace`] on a full disk. `META` is then unchanged, and the engine
-    /// keeps running.
-    pub fn set_application_meta(&mut self, bytes: Vec<u8>) -> Result<(), EngineError> {
-        self.check()?;
-        let max = META_APPLICATION_BYTES_MAX;
-        if bytes.len() > max {
-            return Err(EngineError::MetaTooLarge { bytes: bytes.len(), max });
-        }
-        let slots_min = u32::try_from(self.slots.count()).expect("slots are numbered in 32 bits");
-        let meta = Meta { application: bytes, slots_min, ..self.meta.clone() };
-        let mut io = Blocking::new(&mut self.disk, &self.dir);
-        let written = meta::write_next(&mut io, &meta);
-        let is_full = matches!(&written, Err(OpenError::Io { source, .. }) if is_full(source));
-        let stored = written.and_then(|()| meta::commit_next(&mut io));
-        self.completions.extend(io.into_other_completions());
-        match stored {
-            Ok(()) => {
-                self.meta = meta;
-                Ok(())
-            }
-            Err(_) if is_full => Err(EngineError::NoSpace),
-            Err(OpenError::Io { what, source }) => Err(self.halt(EngineError::Io { what, source })),
-            Err(other) => unreachable!("storing META only fails on the device: {other}"),
         }
     }
 
@@ -294,14 +266,16 @@ impl<D: Disk> Engine<D> {
 
     /// The next timer deadline, on the clock passed to `turn`. The caller must call `turn` by then.
     pub fn next_due_us(&self) -> Option<u64> {
-        if !self.completions.is_empty() || !self.pending_events.is_empty() {
+        let has_work = !self.completions.is_empty() || !self.pending_events.is_empty();
+        if has_work || self.is_meta_update_due() {
             return Some(0);
         }
         let has_ready_slot = self.slots.ready_for(Purpose::Entries).is_some();
         let dues = [
             self.log.next_due_us(has_ready_slot),
             self.slots.next_due_us().filter(|_| self.allows_new_slots()),
-            self.spare.next_due_us().filter(|_| !self.retained.is_removing()),
+            self.spare.next_due_us().filter(|_| !self.is_freeing_space()),
+            self.next_return_us(),
             self.cleaning.next_due_us(),
             self.warming.next_due_us(),
             self.scrub.next_due_us(),
@@ -321,11 +295,17 @@ impl<D: Disk> Engine<D> {
     /// Announces a shutdown, so that [`Engine::is_idle`] holds as early as possible.
     pub fn prepare_close(&mut self) {
         self.log.prepare_close();
+        self.meta_updates.is_closing = true;
     }
 
     /// Returns true if the engine can shut down cleanly: every write is durable, and the log has
-    /// recorded that fact on disk (or has no space to record it).
+    /// recorded that fact on disk (or has no space to record it). After
+    /// [`Engine::prepare_close`], `META` has recorded it too.
     pub fn is_idle(&self) -> bool {
+        self.is_log_settled() && !self.awaits_meta()
+    }
+
+    fn is_log_settled(&self) -> bool {
         self.log.is_settled(self.slots.ready_for(Purpose::Entries).is_some())
     }
 
@@ -413,6 +393,7 @@ impl<D: Disk> Engine<D> {
             slots_held: self.slots.held().count()
                 + self.slots.retired_count()
                 + self.values.segments_count(),
+            slots_returned: self.slots.returned_count(),
             slots_values: self.values.segments_count(),
             slots_spared: self.cleaning.skipped_count(),
             value_bytes: self.values.frame_bytes(),
@@ -488,6 +469,8 @@ impl<D: Disk> Engine<D> {
                 self.slots.complete(now_us, result, self.log.is_disk_slow(), &mut self.disk)
             }
             Owner::ZeroFill => self.slots.complete_zero_fill(result),
+            Owner::Returning => self.complete_return(now_us, result),
+            Owner::Meta => self.complete_meta_update(now_us, result),
             Owner::Removal => self.retained.complete(now_us, result),
             Owner::Spare => self.spare.complete(now_us, result, &mut self.disk),
             Owner::Checkpoint(origin, _) => {
@@ -555,6 +538,7 @@ impl<D: Disk> Engine<D> {
         let (scrub, mut context) = self.scrub_with_context();
         scrub.advance(now_us, &mut context);
         self.reserve_space(now_us);
+        self.record_end(now_us);
         // This follows the writers, so that a writer that waits for the slot takes it first.
         if let Some(open) = self.log.open_segment().filter(|_| !self.log.is_disk_slow()) {
             self.slots.zero_fill(open.end, &mut self.disk);

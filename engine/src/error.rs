@@ -7,7 +7,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::damage::{Check, Damage, FaultyRange};
-use crate::format::{FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED, META_PATH};
+use crate::format::{FORMAT_VERSION, FORMAT_VERSION_TOMBSTONES_ENCRYPTED, META_PATH};
 use crate::keyring::KeyMismatch;
 use crate::types::{Location, Position};
 
@@ -66,8 +66,9 @@ pub enum OpenError {
     },
     /// `META` was written by another application or in another format version.
     #[error(
-        "{dir}/META is not in format version {FORMAT_VERSION} or {FORMAT_VERSION_ENCRYPTED}, which \
-         this release requires; use the release that wrote it, or an empty directory"
+        "{dir}/META is not in format version {FORMAT_VERSION} to \
+         {FORMAT_VERSION_TOMBSTONES_ENCRYPTED}, which this release requires; use the release that \
+         wrote it, or an empty directory"
     )]
     MetaForeign {
         /// Path of the data directory.

@@ -131,6 +131,8 @@ pub struct Status {
     /// Number of log files that the Raft log does not need but that cannot be reused yet, because
     /// they store values or are being read.
     pub slots_held: usize,
+    /// Log files returned to the file system since the engine was opened.
+    pub slots_returned: u64,
     /// Number of log files used by the value log, which stores values outside Raft log entries. It
     /// releases a file once every retained checkpoint reflects the values written there. These
     /// files also count in `slots_held`.

@@ -14,6 +14,13 @@ pub const FORMAT_VERSION: u16 = 5;
 /// reject. The directory's other files decrypt to [`FORMAT_VERSION`].
 pub const FORMAT_VERSION_ENCRYPTED: u16 = 6;
 
+/// The format version in the `META` of a directory that may have [tombstones](tombstone_path).
+/// Earlier releases reject it, instead of reporting the returned log files as lost.
+pub const FORMAT_VERSION_TOMBSTONES: u16 = 7;
+
+/// Like [`FORMAT_VERSION_TOMBSTONES`], for an encrypted directory.
+pub const FORMAT_VERSION_TOMBSTONES_ENCRYPTED: u16 = 8;
+
 /// The base-2 logarithm of [`BLOCK_BYTES`], as recorded in file headers.
 pub const ALIGN_SHIFT: u8 = 12;
 
@@ -137,6 +144,12 @@ pub fn slot_path(slot: u32) -> String {
 /// allocated and synced.
 pub fn slot_temporary_path(slot: u32) -> String {
     format!("{SLOT_DIR}/{slot:08x}.tmp")
+}
+
+/// Returns the path of the tombstone of log file number `slot`: the empty file that replaces it once
+/// its space has been returned to the file system.
+pub fn tombstone_path(slot: u32) -> String {
+    format!("{SLOT_DIR}/{slot:08x}.del")
 }
 
 /// Returns the path of a checkpoint, relative to the data directory.

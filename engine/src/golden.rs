@@ -359,7 +359,12 @@ fn versioned(bytes: &[u8], fields: &[(&'static str, u128)]) -> Vec<(&'static str
 #[test]
 fn documented_meta_layout_matches_code() {
     let key = WrappedKey { id: KeyId([0x1D; 8]), bytes: [0xAB; WRAPPED_KEY_BYTES] };
-    for (format, data_key) in [(FORMAT_VERSION, None), (FORMAT_VERSION_ENCRYPTED, Some(key))] {
+    for (format, data_key, closed_seq, file_name) in [
+        (FORMAT_VERSION, None, 0, None),
+        (FORMAT_VERSION_ENCRYPTED, Some(key), 0, Some("encrypted-meta.bin")),
+        (FORMAT_VERSION_TOMBSTONES, None, 4_711, Some("tombstones-meta.bin")),
+        (FORMAT_VERSION_TOMBSTONES_ENCRYPTED, Some(key), 4_711, None),
+    ] {
         let meta = Meta {
             format,
             log_id: LOG_ID,
@@ -367,6 +372,7 @@ fn documented_meta_layout_matches_code() {
             incarnation: 0xF0E1_D2C3,
             slot_bytes: SLOT_BYTES,
             slots_min: 17,
+            closed_seq,
             data_key,
             application: b"ours".to_vec(),
         };
@@ -380,6 +386,7 @@ fn documented_meta_layout_matches_code() {
             ("application_bytes", 4),
             ("key_id", data_key.map_or(0, |key| u64::from_le_bytes(key.id.0).into())),
             ("wrapped_key", data_key.map_or(0, |key| key.bytes[0].into())),
+            ("closed_seq", closed_seq.into()),
         ];
         let bytes = file.as_slice();
         let mut fields = versioned(bytes, &fields);
@@ -387,8 +394,8 @@ fn documented_meta_layout_matches_code() {
         check_table(&tables()[0], bytes, &META_MAGIC, &fields);
         assert_eq!(&bytes[META_HEADER_BYTES..META_HEADER_BYTES + 4], b"ours");
         assert_eq!(meta::decode(bytes).unwrap().meta, meta);
-        if data_key.is_some() {
-            check("encrypted-meta.bin", bytes);
+        if let Some(name) = file_name {
+            check(name, bytes);
         }
     }
 }

@@ -328,6 +328,11 @@ impl Log {
         self.durable_seq
     }
 
+    /// Returns the sequence number of the newest frame that changed the log or the hard state.
+    pub(crate) fn data_seq(&self) -> u64 {
+        self.data_seq
+    }
+
     /// Returns the last entry of the log, including queued entries.
     pub(crate) fn queued_last(&self) -> Position {
         self.queued_last

@@ -21,11 +21,14 @@ use crate::disk::{Op, WriteBuf, WriteSync};
 use crate::error::OpenError;
 use crate::format::{
     ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED,
-    META_APPLICATION_BYTES_MAX, META_HEADER_BYTES, META_MAGIC, META_PATH, META_TEMPORARY_PATH,
+    FORMAT_VERSION_TOMBSTONES_ENCRYPTED, META_APPLICATION_BYTES_MAX, META_HEADER_BYTES, META_MAGIC,
+    META_PATH, META_TEMPORARY_PATH,
 };
 use crate::keyring::{KeyId, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::mutant::{self, Mutant};
 use crate::types::Meta;
+
+pub(crate) mod update;
 
 /// The maximum size of `META`, which bounds the allocation when the file is read.
 const META_BYTES_MAX: u64 = (BLOCK_BYTES + META_APPLICATION_BYTES_MAX) as u64;
@@ -54,7 +57,7 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
     let (_, checked) = file.as_mut_slice().split_at_mut(12);
     let (fields, rest) = checked.split_at_mut(META_HEADER_BYTES - 12);
     let length = u32::try_from(meta.application.len()).expect("at most 64 KiB");
-    assert!(meta.data_key.is_some() == (meta.format == FORMAT_VERSION_ENCRYPTED));
+    assert!(meta.data_key.is_some() == is_encrypted(meta.format));
     let no_key = WrappedKey { id: KeyId([0; 8]), bytes: [0; WRAPPED_KEY_BYTES] };
     let key = meta.data_key.unwrap_or(no_key);
     Writer::new(fields)
@@ -69,10 +72,15 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
         .u32(length)
         .bytes(&key.id.0)
         .bytes(&key.bytes)
+        .u64(meta.closed_seq)
         .zeros();
     Writer::new(rest).bytes(&meta.application);
     seal(file.as_mut_slice());
     file
+}
+
+fn is_encrypted(format: u16) -> bool {
+    matches!(format, FORMAT_VERSION_ENCRYPTED | FORMAT_VERSION_TOMBSTONES_ENCRYPTED)
 }
 
 /// Returns whether `meta` is too large for the `META` file to hold a redundant second copy.
@@ -148,7 +156,7 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let (fields, rest) = checked.split_at_checked(META_HEADER_BYTES - 12)?;
     let reader = &mut Cursor::new(fields);
     let format = reader.u16()?;
-    let is_known = matches!(format, FORMAT_VERSION | FORMAT_VERSION_ENCRYPTED);
+    let is_known = (FORMAT_VERSION..=FORMAT_VERSION_TOMBSTONES_ENCRYPTED).contains(&format);
     if !is_known || (reader.u8()?, reader.u8()?) != (ALIGN_SHIFT, CHECKSUM_CRC32_IEEE) {
         return Some(Err(MetaError::OtherVersion));
     }
@@ -160,7 +168,8 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let length = reader.u32()? as usize;
     let id = KeyId(reader.take(8)?.try_into().ok()?);
     let bytes = reader.take(WRAPPED_KEY_BYTES)?.try_into().ok()?;
-    let data_key = (format == FORMAT_VERSION_ENCRYPTED).then_some(WrappedKey { id, bytes });
+    let closed_seq = reader.u64()?;
+    let data_key = is_encrypted(format).then_some(WrappedKey { id, bytes });
     let application = rest.get(..length)?.to_vec();
     Some(Ok(Meta {
         format,
@@ -169,6 +178,7 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
         incarnation,
         slot_bytes,
         slots_min,
+        closed_seq,
         data_key,
         application,
     }))
@@ -235,6 +245,7 @@ mod tests {
             incarnation: 77,
             slot_bytes: 1 << 20,
             slots_min: 2,
+            closed_seq: 9,
             data_key: None,
             application: application.to_vec(),
         }
@@ -298,7 +309,7 @@ mod tests {
     #[test]
     fn meta_of_another_version_is_not_corruption() {
         let mut file = encode(&meta(b"abc"));
-        file.as_mut_slice()[12] += 2;
+        file.as_mut_slice()[12] += 4;
         seal(file.as_mut_slice());
         assert_eq!(decode(file.as_slice()), Err(MetaError::OtherVersion));
     }

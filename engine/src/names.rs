@@ -5,12 +5,14 @@ use crate::format::{CHECKPOINT_DIR, SPARE_PATH};
 pub(crate) enum SlotName {
     Slot,
     Temporary,
+    Tombstone,
 }
 
 pub(crate) fn slot_number(name: &str) -> Option<(u32, SlotName)> {
     let (digits, kind) = match name.split_once('.')? {
         (digits, "seg") => (digits, SlotName::Slot),
         (digits, "tmp") => (digits, SlotName::Temporary),
+        (digits, "del") => (digits, SlotName::Tombstone),
         _ => return None,
     };
     let number = u32::from_str_radix(digits, 16).ok()?;
@@ -60,6 +62,7 @@ mod tests {
         }
         assert!(matches!(slot_number("0000000a.seg"), Some((10, SlotName::Slot))));
         assert!(matches!(slot_number("0000000a.tmp"), Some((10, SlotName::Temporary))));
+        assert!(matches!(slot_number("0000000a.del"), Some((10, SlotName::Tombstone))));
         for name in ["1.ckpt", "notes.tmp", "000000000000000a.old"] {
             assert!(checkpoint_name(name).is_none(), "{name}");
         }

@@ -9,13 +9,11 @@
 //! - A directory that is rejected for its content is left unchanged.
 //! - Opening is idempotent, even after a crash or an I/O error during an earlier open.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
 
-use self::slot_files::{Copies, SlotFiles};
-use crate::buffer::AlignedBuf;
+use self::slot_files::{Copies, Files, SlotFiles};
 use crate::checkpoint::bytes::{
     CheckpointHeader, Verifier, block_body_bytes, block_count, block_file_bytes, block_offset,
     decode_slots, footer_offset, open_block,
@@ -27,18 +25,18 @@ use crate::damage::Check;
 use crate::disk::blocking::Blocking;
 use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
-use crate::disk::{Disk, FileId, Op, WriteBuf, WriteSync, is_full};
+use crate::disk::{Disk, FileId, Op, is_full};
 use crate::engine::{Engine, Parts};
 use crate::error::{OpenError, Unusable};
 use crate::format::{
     BLOCK_BYTES, CHECKPOINT_DIR, CHECKPOINT_HEADER_BYTES, META_TEMPORARY_PATH, SLOT_DIR,
-    SPARE_PATH, checkpoint_path, part_path, slot_path, slot_temporary_path,
+    SPARE_PATH, checkpoint_path, part_path,
 };
 use crate::log::Log;
 use crate::log::recovery::{RecoveredLog, RecoveryInput, recover};
 use crate::meta;
 use crate::mutant::{self, Mutant};
-use crate::names::{CheckpointName, SlotName, checkpoint_name, slot_number};
+use crate::names::{CheckpointName, checkpoint_name};
 use crate::options::Options;
 use crate::report::{Recovered, Report};
 use crate::segment::slots::SlotTable;
@@ -49,6 +47,7 @@ use crate::values::writer::ValueLog;
 pub(crate) mod inspect;
 pub(crate) mod reset;
 mod slot_files;
+mod slots;
 pub(crate) mod unlock;
 
 /// The result of opening a directory.
@@ -118,17 +117,18 @@ pub fn open_with<D: Disk>(
     opening.check_referenced_slots(&files, &checkpoints)?;
     let (log, copies) = opening.recover(&meta, &files, &checkpoints, &options)?;
     let (kept, parts) = opening.clean_up(checkpoints, &log)?;
+    opening.clean_up_tombstones(&meta)?;
     opening.update_meta(&mut meta)?;
     if files.is_empty() {
-        files.push(opening.make_first_slot(&meta)?);
+        files.insert(0, opening.make_first_slot(&meta)?);
         meta.slots_min = 1;
         meta::store(&mut opening.io, &meta)?;
     }
     let spare = Spare::new(opening.spare()?);
-    let report = opening.report;
+    let (report, tombstones) = (opening.report, opening.tombstones);
     let recovered = recovered(created, &log, &kept, report);
     let retained = Retained::new(kept, parts);
-    let mut slots = SlotTable::new(files, &options);
+    let mut slots = SlotTable::new(&files, tombstones, &options);
     slots.set_blank(&log.blank);
     let cleaning = Cleaning::new(meta.log_id, &options);
     let (values_number, epoch) = (log.values_number, log.epoch + 1);
@@ -175,10 +175,12 @@ struct Opening<'a> {
     report: Report,
     /// Paths of temporary log files and checkpoints left by a crash.
     unfinished: Vec<String>,
+    /// The slots that were returned to the file system.
+    tombstones: BTreeSet<u32>,
     /// Whether the preallocated file that reserves space for the next checkpoint exists.
     has_spare: bool,
-    /// The replacement for a `META` that has only one intact copy, or whose data key is not wrapped
-    /// with the keyring's first key.
+    /// The replacement for a `META` that has only one intact copy, whose data key is not wrapped
+    /// with the keyring's first key, or whose format version does not allow the tombstones.
     next_meta: Option<Meta>,
 }
 
@@ -216,6 +218,7 @@ impl<'a> Opening<'a> {
             dir,
             report: Report::default(),
             unfinished: Vec::new(),
+            tombstones: BTreeSet::new(),
             has_spare: false,
             next_meta: None,
         }
@@ -230,8 +233,7 @@ impl Opening<'_> {
         self.io.sync_dir("")
     }
 
-    /// Replaces `META` if it needs a repair or a key rotation. If the disk is full, the next
-    /// startup tries again.
+    /// Replaces `META` if it has a replacement. If the disk is full, the next startup tries again.
     fn update_meta(&mut self, meta: &mut Meta) -> Result<(), OpenError> {
         let Some(next) = self.next_meta.take() else { return Ok(()) };
         match meta::write_next(&mut self.io, &next) {
@@ -241,54 +243,6 @@ impl Opening<'_> {
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// Opens and syncs every log file.
-    fn slots(&mut self, meta: &Meta) -> Result<Vec<FileId>, OpenError> {
-        let mut numbers = Vec::new();
-        for name in self.io.list(SLOT_DIR)? {
-            match slot_number(&name) {
-                Some((number, SlotName::Slot)) => numbers.push(number),
-                Some((number, SlotName::Temporary)) => {
-                    // A log file that still has its temporary name contains only zeros and was
-                    // never used, so it can be deleted.
-                    self.unfinished.push(slot_temporary_path(number));
-                }
-                None => self.report.unknown.push(format!("{SLOT_DIR}/{name}")),
-            }
-        }
-        self.report.slots = numbers.len();
-        let count = u32::try_from(numbers.len()).unwrap_or(u32::MAX).max(meta.slots_min);
-        if let Some(slot) = (0..count)
-            .zip(numbers.iter().map(Some).chain(std::iter::repeat(None)))
-            .find_map(|(slot, found)| (found != Some(&slot)).then_some(slot))
-        {
-            return Err(OpenError::SlotMissing { dir: self.dir.clone(), slot });
-        }
-        let files = self.open_slots(&numbers, meta.slot_bytes)?;
-        self.io.sync_dir(SLOT_DIR)?;
-        self.io.sync_dir(CHECKPOINT_DIR)?;
-        Ok(files)
-    }
-
-    fn open_slots(&mut self, numbers: &[u32], expected: u64) -> Result<Vec<FileId>, OpenError> {
-        let mut files = Vec::new();
-        for slot in numbers {
-            let (file, found) = self.io.open(&slot_path(*slot))?;
-            if found != expected {
-                let (dir, slot) = (self.dir.clone(), *slot);
-                return Err(OpenError::SlotLength { dir, slot, found, expected });
-            }
-            files.push(file);
-        }
-        if mutant::is(Mutant::OpenWithoutSync) {
-            return Ok(files);
-        }
-        let syncs = files.iter().map(|file| Op::Sync { file: *file }).collect();
-        for (slot, result) in numbers.iter().zip(self.io.run_all(syncs)) {
-            result.map_err(|source| self.io.failed("sync", &slot_path(*slot), source))?;
-        }
-        Ok(files)
     }
 
     /// Reads the two newest checkpoints, and older ones until one is valid. Only the first valid
@@ -457,12 +411,12 @@ impl Opening<'_> {
     /// the highest-numbered file, which leaves no gap in the numbering.
     fn check_referenced_slots(
         &self,
-        files: &[FileId],
+        files: &Files,
         checkpoints: &Checkpoints,
     ) -> Result<(), OpenError> {
         let referenced =
             checkpoints.good.iter().chain(&checkpoints.parts).flat_map(CheckpointFile::slots);
-        match referenced.copied().find(|slot| *slot as usize >= files.len()) {
+        match referenced.copied().find(|slot| !files.contains_key(slot)) {
             Some(slot) => Err(OpenError::SlotMissing { dir: self.dir.clone(), slot }),
             None => Ok(()),
         }
@@ -490,7 +444,7 @@ impl Opening<'_> {
     fn recover(
         &mut self,
         meta: &Meta,
-        files: &[FileId],
+        files: &Files,
         checkpoints: &Checkpoints,
         options: &Options,
     ) -> Result<(RecoveredLog, Copies), OpenError> {
@@ -502,6 +456,8 @@ impl Opening<'_> {
             slot_bytes: meta.slot_bytes,
             checkpoints: &infos,
             held: checkpoints.held(),
+            closed_seq: meta.closed_seq,
+            has_returned: meta.may_have_tombstones() || !self.tombstones.is_empty(),
             on_damage: options.on_damage,
             marked_kind: options.marked_kind,
             defers_replay: options.defers_replay,
@@ -573,37 +529,6 @@ impl Opening<'_> {
         }
         let (file, bytes) = self.io.open(SPARE_PATH)?;
         Ok(Some(SpareFile { file, bytes }))
-    }
-
-    /// Creates the first log file of a new directory synchronously, so that the first write does
-    /// not wait for preallocation.
-    fn make_first_slot(&mut self, meta: &Meta) -> Result<FileId, OpenError> {
-        let path = slot_temporary_path(0);
-        let file = self.io.create(&path)?;
-        let bytes = meta.slot_bytes;
-        self.fill_slot(file, bytes).map_err(|source| {
-            if is_full(&source) {
-                OpenError::NoSpace { dir: self.dir.clone(), bytes, source: Arc::new(source) }
-            } else {
-                self.io.failed("write", &path, source)
-            }
-        })?;
-        self.io.run("sync", &path, Op::Sync { file })?;
-        self.io.rename(&path, &slot_path(0))?;
-        self.io.sync_dir(SLOT_DIR)?;
-        self.report.slots = 1;
-        Ok(file)
-    }
-
-    fn fill_slot(&mut self, file: FileId, bytes: u64) -> std::io::Result<()> {
-        self.io.run_raw(Op::Allocate { file, bytes })?;
-        let piece = usize::try_from(bytes.min(1 << 20)).expect("at most 1 MiB");
-        let zeros = Arc::new(AlignedBuf::zeroed(piece));
-        let writes = (0..bytes).step_by(zeros.len()).map(|offset| {
-            let buf = WriteBuf::Owned(Arc::clone(&zeros));
-            Op::Write { file, offset, buf, sync: WriteSync::Deferred }
-        });
-        self.io.run_all(writes.collect()).into_iter().try_for_each(|result| result.map(|_| ()))
     }
 }
 

@@ -193,7 +193,7 @@ impl Scrub {
 impl Pass {
     /// Begins a pass that takes the log files in `first` before all others.
     fn new(context: &Context<'_>, first: &BTreeSet<u32>) -> Pass {
-        let mut slots: Vec<u32> = (0..).take(context.slots.count()).collect();
+        let mut slots: Vec<u32> = (0..context.slots.end()).collect();
         slots.sort_by_key(|slot| !first.contains(slot));
         Pass { slots: slots.into_iter(), next_index: 0, target: None }
     }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! term      meaning                                            modules
-//! slot      a preallocated, reused file of fixed name and size slots, pins, zero_fill
+//! slot      a preallocated, reused file of fixed name and size slots, pins, zero_fill,
+//!                                                              surplus, returning
 //! segment   one use of a slot: a header and frames             header, reader
 //! frame     one durable write: a header and records            frame, writer, recent
 //! ```
@@ -17,8 +18,10 @@ pub(crate) mod kind;
 pub(crate) mod pins;
 pub(crate) mod reader;
 pub(crate) mod recent;
+mod returning;
 pub(crate) mod scan;
 pub(crate) mod slots;
+mod surplus;
 pub(crate) mod walk;
 pub(crate) mod window;
 pub(crate) mod writer;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use crate::keyring::WrappedKey;
 
 use crate::format::{
-    CHECKPOINT_SLOT_BYTES, CHECKPOINT_SLOTS_ALIGN_BYTES, RECORD_ALIGN_BYTES, SLOT_BYTES_MAX,
+    CHECKPOINT_SLOT_BYTES, CHECKPOINT_SLOTS_ALIGN_BYTES, FORMAT_VERSION_TOMBSTONES,
+    FORMAT_VERSION_TOMBSTONES_ENCRYPTED, RECORD_ALIGN_BYTES, SLOT_BYTES_MAX,
 };
 
 /// One entry of the log by index and term. (0, 0) is the position before the first entry.
@@ -228,12 +229,30 @@ pub struct Meta {
     pub incarnation: u128,
     /// The size of every log file, in bytes.
     pub slot_bytes: u64,
-    /// A lower bound on the number of log files, which lets recovery detect missing ones.
+    /// A lower bound on the number of log files and tombstones, which lets recovery detect missing ones.
     pub slots_min: u32,
+    /// Every log write (frame) up to this sequence number was durable when the log was last closed.
+    pub closed_seq: u64,
     /// The key that encrypts all other files; `None` in a plaintext directory.
     pub data_key: Option<WrappedKey>,
     /// Application metadata; opaque to the engine and at most 64 KiB.
     pub application: Vec<u8>,
+}
+
+impl Meta {
+    /// Whether the format version allows log files to be returned to the file system.
+    pub(crate) fn may_have_tombstones(&self) -> bool {
+        self.format >= FORMAT_VERSION_TOMBSTONES
+    }
+
+    /// Raises the format version, so that log files may be returned to the file system.
+    pub(crate) fn allowing_tombstones(self) -> Meta {
+        let format = match self.data_key {
+            Some(_) => FORMAT_VERSION_TOMBSTONES_ENCRYPTED,
+            None => FORMAT_VERSION_TOMBSTONES,
+        };
+        Meta { format, ..self }
+    }
 }
 
 /// The identity of the node that opens a directory. `incarnation` and `log_id` are used only when

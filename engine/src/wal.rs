@@ -21,7 +21,8 @@
 //!   are read.
 //! - Corruption gives [`Error::Corrupt`], and is never mistaken for the end of the log. The
 //!   exception is the last write before a crash: for about 5 ms, until a later write confirms it,
-//!   its corruption looks like a torn write.
+//!   its corruption looks like a torn write. [`Wal::close`] also records the end outside the log
+//!   files, so that the loss of the newest file is noticed.
 //! - A failed write or sync stops the log. Every later write returns [`Error::Io`], and the next
 //!   [`Wal::open`] recovers.
 //! - A full disk gives [`Error::Full`]. Reads, checkpoints and trims still work.
@@ -32,7 +33,8 @@
 //!
 //! A checkpoint stores the application's state at one index. The log keeps the two newest
 //! checkpoints and the entries after the older one, so that it can recover if the newest is
-//! corrupt. It reuses the files of earlier entries.
+//! corrupt. It reuses the files of earlier entries, and returns surplus files to the file system:
+//! at once if a checkpoint needs their space, and otherwise within 20 s after the appends end.
 //!
 //! ```
 //! # fn main() -> Result<(), engine::wal::Error> {
@@ -223,8 +225,9 @@ impl Wal {
     /// Discards all entries that the newest checkpoint contains, and the checkpoint before it. This
     /// makes room in a full log, but leaves the newest checkpoint without a fallback.
     ///
-    /// The log reuses the freed files, and does not delete them. After a restart, discarded entries
-    /// can reappear until their file is reused, so start a replay after the last checkpoint.
+    /// The log keeps the freed files that a steady load would need again, and returns the others to
+    /// the file system. After a restart, discarded entries can reappear until their file is reused
+    /// or returned, so start a replay after the last checkpoint.
     pub fn trim(&self) -> Result<(), Error> {
         self.log.trim()
     }

@@ -5,8 +5,8 @@
 //! missing ── allocated ──▶ ready ── taken by a checkpoint ──▶ lent ── checkpoint ends ──▶ missing
 //! ```
 //!
-//! The spare file is 25% larger than the newest checkpoint, or than the size that the caller
-//! expects for the next one. Its content is irrelevant: the checkpoint that takes it overwrites and
+//! The spare file has the size that [`Forecast`] computes, and a margin of 25% unless the disk is
+//! too full for that. Its content is irrelevant: the checkpoint that takes it overwrites and
 //! verifies it. Startup finds the file by name.
 //!
 //! Invariant: no slot is created while the spare file is too small, because the slot would take the
@@ -19,12 +19,75 @@
 
 use std::io;
 
+use crate::checkpoint::bytes::file_bytes_of;
 use crate::disk::health::is_low_on_free_space;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
 use crate::error::Fault;
 use crate::format::SPARE_PATH;
 use crate::mutant::{self, Mutant};
+use crate::types::CheckpointInfo;
+
+/// Predicts the space that the next checkpoints need.
+///
+/// The caller knows only an upper bound on a checkpoint's size, which may be several times too
+/// high. The next checkpoint gets space for that bound. The later ones are expected to be as large
+/// as the newest, plus the full growth of the bound since then. They can use the space of the
+/// checkpoints that they replace.
+#[derive(Debug, Default)]
+pub(crate) struct Forecast {
+    /// The caller's bound on the body size of the next checkpoint.
+    bound: u64,
+    /// That bound for the newest checkpoint; `None` until the caller has stated one for its state.
+    bound_of_newest: Option<u64>,
+    /// That bound when the running local checkpoint began.
+    bound_of_running: u64,
+}
+
+impl Forecast {
+    pub(crate) fn expect(&mut self, body_bytes: u64) {
+        self.bound = body_bytes;
+        self.bound_of_newest.get_or_insert(body_bytes);
+    }
+
+    pub(crate) fn local_checkpoint_began(&mut self) {
+        self.bound_of_running = self.bound;
+    }
+
+    /// Records that `info` is now the newest checkpoint.
+    pub(crate) fn published(&mut self, info: &CheckpointInfo) {
+        self.bound_of_newest = (!info.installed).then_some(self.bound_of_running);
+    }
+
+    /// Returns the file size that the next checkpoint may need, given the `kept` ones, newest first.
+    pub(crate) fn next_bytes(&self, kept: &[CheckpointInfo]) -> u64 {
+        file_bytes(self.bound.max(kept.first().map_or(0, CheckpointInfo::stored_bytes)))
+    }
+
+    /// Returns the bytes to reserve, so that `retained` checkpoints and one more fit.
+    pub(crate) fn reserve_bytes(&self, kept: &[CheckpointInfo], retained: usize) -> u64 {
+        let next = self.next_bytes(kept);
+        let growth = self.bound.saturating_sub(self.bound_of_newest.unwrap_or(self.bound));
+        let likely = kept.first().map_or(next, |newest| {
+            file_bytes(newest.stored_bytes().saturating_add(growth)).min(next)
+        });
+        let held: u64 = kept.iter().take(retained).map(|it| file_bytes(it.stored_bytes())).sum();
+        likely.saturating_mul(retained as u64 + 1).saturating_sub(held).max(next)
+    }
+}
+
+fn file_bytes(stored_bytes: u64) -> u64 {
+    if stored_bytes == 0 { 0 } else { file_bytes_of(stored_bytes).unwrap_or(u64::MAX) }
+}
+
+/// What the last attempt to extend the spare file has lacked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Lack {
+    /// Space for the margin. The needed size may still fit.
+    Margin,
+    /// Space for the needed size.
+    Needed,
+}
 
 /// A preallocated file that reserves disk space for the next checkpoint, which overwrites it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,7 +128,10 @@ pub(crate) struct Spare {
     needed_bytes: u64,
     /// Whether the disk had no space for the last slot, and more slots are wanted.
     are_slots_starved: bool,
-    retry_at_us: Option<u64>,
+    /// Set if the last attempt has failed: what it lacked, and when to try again.
+    failure: Option<(Lack, u64)>,
+    /// Whether the file had to do without its margin when it was last extended.
+    is_tight: bool,
     poll: FreeSpacePoll,
     /// Whether a copy-on-write file system has too little free space for overwrites.
     is_low_for_overwrites: bool,
@@ -80,7 +146,8 @@ impl Spare {
             state,
             needed_bytes: 0,
             are_slots_starved: false,
-            retry_at_us: None,
+            failure: None,
+            is_tight: false,
             poll: FreeSpacePoll::First,
             is_low_for_overwrites: false,
         }
@@ -119,7 +186,8 @@ impl Spare {
         }
     }
 
-    fn is_too_small(&self) -> bool {
+    /// Whether the file is missing or smaller than needed.
+    pub(crate) fn is_too_small(&self) -> bool {
         match self.state {
             State::Missing | State::Creating => self.needed_bytes > 0,
             State::Ready(file) | State::Growing { from: file, .. } => {
@@ -138,7 +206,30 @@ impl Spare {
     /// last allocation of the reserve file failed, or a copy-on-write file system is low on space
     /// for overwrites.
     pub(crate) fn is_starved(&self) -> bool {
-        self.is_low_for_overwrites || self.retry_at_us.is_some() && self.is_too_small()
+        self.is_low_for_overwrites || self.lack() == Some(Lack::Needed)
+    }
+
+    /// Returns what the file lacks, if an attempt to extend it has failed.
+    pub(crate) fn lack(&self) -> Option<Lack> {
+        self.failure.map(|(lack, _)| lack).filter(|_| self.is_too_small())
+    }
+
+    /// Whether the disk was too full for the file's margin.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.is_tight
+    }
+
+    /// Whether the file is being created or extended.
+    pub(crate) fn is_growing(&self) -> bool {
+        matches!(self.state, State::Creating | State::Growing { .. })
+    }
+
+    /// Records that space was freed, so that the next attempt need not wait.
+    pub(crate) fn space_freed(&mut self) {
+        self.failure = match self.failure {
+            Some((Lack::Needed, _)) => Some((Lack::Needed, 0)),
+            Some((Lack::Margin, _)) | None => None,
+        };
     }
 
     pub(crate) fn is_low_for_overwrites(&self) -> bool {
@@ -154,7 +245,8 @@ impl Spare {
     /// When the next allocation retry or free-space poll is due, if any.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         let is_idle = matches!(self.state, State::Missing | State::Ready(_));
-        let retry_at_us = self.retry_at_us.filter(|_| is_idle && self.is_too_small());
+        let retry_at_us = self.failure.map(|(_, at_us)| at_us);
+        let retry_at_us = retry_at_us.filter(|_| is_idle && self.is_too_small());
         let poll_at_us = if let FreeSpacePoll::At(at_us) = self.poll { Some(at_us) } else { None };
         retry_at_us.into_iter().chain(poll_at_us).min()
     }
@@ -167,8 +259,10 @@ impl Spare {
         {
             self.poll(now_us, disk.free_bytes());
         }
-        let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
-        if is_early || !self.is_too_small() {
+        if !self.is_too_small() && self.state != State::Lent {
+            self.failure = None;
+        }
+        if self.failure.is_some_and(|(_, at_us)| now_us < at_us) || !self.is_too_small() {
             return;
         }
         match self.state {
@@ -188,10 +282,11 @@ impl Spare {
         self.poll = if free_bytes.is_some() { next } else { FreeSpacePoll::Never };
     }
 
-    /// Extends the file that reserves space for checkpoints to the expected size of the next
-    /// checkpoint plus 25%.
+    /// Extends the file that reserves space for checkpoints to the needed size. The first attempt
+    /// adds the margin.
     fn grow(&mut self, from: SpareFile, disk: &mut dyn Disk) {
-        let bytes = self.needed_bytes.saturating_add(self.needed_bytes / 4);
+        self.is_tight = self.failure.is_some();
+        let bytes = if self.is_tight { self.needed_bytes } else { with_margin(self.needed_bytes) };
         self.state = State::Growing { from, bytes };
         submit(disk, Op::Allocate { file: from.file, bytes });
     }
@@ -205,7 +300,12 @@ impl Spare {
         disk: &mut dyn Disk,
     ) -> Result<(), Fault> {
         let is_full = result.as_ref().is_err_and(is_full);
-        self.retry_at_us = is_full.then(|| now_us.saturating_add(RETRY_US));
+        if is_full {
+            self.failure = Some(match self.failure {
+                None => (Lack::Margin, now_us),
+                Some(_) => (Lack::Needed, now_us.saturating_add(RETRY_US)),
+            });
+        }
         match (self.state, result) {
             (State::Creating, Ok(Done::Opened { file, .. })) => {
                 self.grow(SpareFile { file, bytes: 0 }, disk);
@@ -213,6 +313,7 @@ impl Spare {
             (State::Creating, Err(_)) if is_full => self.state = State::Missing,
             (State::Growing { from, .. }, Err(_)) if is_full => self.state = State::Ready(from),
             (State::Growing { from, bytes }, Ok(_)) => {
+                self.failure = None;
                 self.state = State::Ready(SpareFile { file: from.file, bytes });
             }
             (_, Ok(_)) => unreachable!("one step is in progress, and opening is the first"),
@@ -222,6 +323,11 @@ impl Spare {
         }
         Ok(())
     }
+}
+
+/// Returns the size of a spare file for `bytes`, on a disk with enough space.
+pub(crate) fn with_margin(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 4)
 }
 
 fn submit(disk: &mut dyn Disk, op: Op) {

@@ -18,7 +18,7 @@ use std::io;
 
 use crate::checkpoint::bytes::file_bytes_of;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, RETRY_US, is_full};
+use crate::disk::{Class, Disk, Done, FileId, Op, RETRY_US, SHRINK_BYTES, is_full};
 use crate::error::Fault;
 use crate::format::{CHECKPOINT_DIR, checkpoint_path, part_path};
 use crate::mutant::{self, Mutant};
@@ -81,9 +81,7 @@ impl CheckpointFile {
     }
 }
 
-/// One step of deleting a checkpoint. The file is unlinked first and then truncated gradually,
-/// because discarding 512 MiB at once stalls the device, and with it commits, for tens of
-/// milliseconds.
+/// One step of deleting a checkpoint. The file is unlinked first and then truncated gradually.
 #[derive(Debug)]
 enum Removal {
     Remove(String),
@@ -96,9 +94,6 @@ enum Removal {
     Shrink(FileId, u64),
     Close(FileId),
 }
-
-/// Bytes truncated from an unlinked file per step.
-const SHRINK_BYTES: u64 = 8 << 20;
 
 /// The retained checkpoints, newest first, and the pending deletions.
 #[derive(Debug, Default)]
@@ -154,7 +149,8 @@ impl Retained {
             .map(|info| info.keeps_after)
     }
 
-    fn retained_count(&self) -> usize {
+    /// Returns how many checkpoints are retained without pins or readers.
+    pub(crate) fn retained_count(&self) -> usize {
         if self.is_fallback_dropped { 1 } else { RETAINED_COUNT }
     }
 

@@ -93,10 +93,11 @@ pub(crate) struct CheckpointWriter {
     /// Whether an operation is in flight.
     is_busy: bool,
     allocated: u64,
-    /// The original size of the preallocated checkpoint file. Set only while the file is being
-    /// extended to the announced size. If the disk is full, the writer falls back to the original
-    /// size.
-    spare_bytes: Option<u64>,
+    /// The previous size of the file, while it is being extended further than the next write needs.
+    /// If the disk is full, the writer continues with that size.
+    fallback_bytes: Option<u64>,
+    /// How far the file is extended beyond the next write; 0 once the disk was full.
+    growth_bytes: u64,
 
     header: CheckpointHeader,
     slots: ValueSlots,
@@ -144,7 +145,8 @@ impl CheckpointWriter {
             state: State::Creating,
             is_busy: false,
             allocated: announced,
-            spare_bytes: None,
+            fallback_bytes: None,
+            growth_bytes: GROWTH_BYTES,
             header,
             slots,
             blocks: crc32fast::Hasher::new(),
@@ -174,11 +176,15 @@ impl CheckpointWriter {
         self.allocated = bytes;
         self.state = State::Filling;
         if announced > bytes {
-            // A local checkpoint may turn out smaller than announced, so on a full disk it can try
-            // to fit in the preallocated file. A peer's snapshot needs the full announced size.
-            self.spare_bytes = Some(bytes).filter(|_| self.origin == CheckpointOrigin::Local);
-            self.grow_to(announced, disk);
+            self.grow_to_announced(bytes, announced, disk);
         }
+    }
+
+    /// A local checkpoint may turn out smaller than announced, so on a full disk it takes only the
+    /// space that it writes. A peer's snapshot needs the full announced size.
+    fn grow_to_announced(&mut self, from: u64, announced: u64, disk: &mut dyn Disk) {
+        self.fallback_bytes = Some(from).filter(|_| self.origin == CheckpointOrigin::Local);
+        self.grow_to(announced, disk);
     }
 
     fn set_file(&mut self, file: FileId, disk: &mut dyn Disk) {
@@ -319,7 +325,8 @@ impl CheckpointWriter {
         if let Some(chunk) = self.waiting.front() {
             let end = chunk.offset + chunk.buf.len() as u64;
             if end > self.allocated {
-                self.grow_to(end + GROWTH_BYTES, disk);
+                self.fallback_bytes = Some(self.allocated).filter(|_| self.growth_bytes > 0);
+                self.grow_to(end + self.growth_bytes, disk);
                 return;
             }
             let Chunk { offset, buf } = self.waiting.pop_front().expect("the queue is not empty");
@@ -368,14 +375,14 @@ impl CheckpointWriter {
     }
 
     /// Handles an I/O error. A failed read-back fails only this checkpoint, and so does a full file
-    /// system while the file is created, filled or trimmed. A lack of space for the optional spare
-    /// bytes is ignored. Other errors halt the engine.
+    /// system while the file is created, filled or trimmed. A lack of space beyond the next
+    /// write is ignored. Other errors halt the engine.
     fn handle_error(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
         let may_be_full = matches!(self.state, State::Creating | State::Filling | State::Trimming);
-        if let Some(bytes) = self.spare_bytes.take()
+        if let Some(bytes) = self.fallback_bytes.take()
             && is_full(&error)
         {
-            self.allocated = bytes;
+            (self.allocated, self.growth_bytes) = (bytes, 0);
             return Ok(());
         }
         let failure = if may_be_full && is_full(&error) {
@@ -437,10 +444,10 @@ impl CheckpointWriter {
         match self.state {
             State::Creating => {
                 self.state = State::Filling;
-                self.grow_to(self.allocated, disk);
+                self.grow_to_announced(0, self.allocated, disk);
             }
             State::Filling => {
-                self.spare_bytes = None;
+                self.fallback_bytes = None;
                 self.advance(disk);
             }
             State::Trimming if !mutant::is(Mutant::CheckpointNotSynced) => {

@@ -135,6 +135,8 @@ impl<'a> Blocking<'a> {
                 | Owner::Spare
                 | Owner::Values
                 | Owner::Warming
+                | Owner::Returning
+                | Owner::Meta
                 | Owner::Cleaner(_) => self.other_completions.push(completion),
             }
         }

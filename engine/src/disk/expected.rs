@@ -120,6 +120,9 @@ fn is_needed(path: &str) -> bool {
         Some((CHECKPOINT_DIR, name)) => {
             matches!(checkpoint_name(name), Some(CheckpointName::Durable(_)))
         }
-        Some(_) => is_slot(path),
+        Some((SLOT_DIR, name)) => {
+            matches!(slot_number(name), Some((_, SlotName::Slot | SlotName::Tombstone)))
+        }
+        Some(_) => false,
     }
 }

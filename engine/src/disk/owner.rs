@@ -33,6 +33,10 @@ pub(crate) enum Owner {
     Warming,
     /// A step of zero-filling a free log file.
     ZeroFill,
+    /// A step of returning a free log file to the file system.
+    Returning,
+    /// A step of replacing `META` without blocking.
+    Meta,
 }
 
 const SHIFT: u32 = 56;
@@ -55,6 +59,8 @@ impl Owner {
             Owner::Checkpoint(CheckpointOrigin::Part, step) => (12, step),
             Owner::Warming => (13, 0),
             Owner::ZeroFill => (20, 0),
+            Owner::Returning => (21, 0),
+            Owner::Meta => (22, 0),
         };
         assert!(number <= NUMBER);
         Tag(kind << SHIFT | number)
@@ -77,6 +83,8 @@ impl Owner {
             12 => Owner::Checkpoint(CheckpointOrigin::Part, number),
             13 => Owner::Warming,
             20 => Owner::ZeroFill,
+            21 => Owner::Returning,
+            22 => Owner::Meta,
             kind => unreachable!("no operation was submitted with kind {kind}"),
         }
     }
@@ -103,6 +111,8 @@ mod tests {
             Owner::Spare,
             Owner::ZeroFill,
             Owner::Warming,
+            Owner::Returning,
+            Owner::Meta,
         ] {
             assert_eq!(Owner::of(owner.tag()), owner);
         }

@@ -155,8 +155,10 @@ impl<D: Disk> Engine<D> {
         let destination = Destination { origin, final_path: path, spare, attempt };
         let writer = CheckpointWriter::begin(destination, header, slots, announced, disk);
         self.writers[writer_of(origin)] = Some(writer);
-        if origin == CheckpointOrigin::Installed {
-            self.installed_upto = self.values.newest_id();
+        match origin {
+            CheckpointOrigin::Local => self.forecast.local_checkpoint_began(),
+            CheckpointOrigin::Installed => self.installed_upto = self.values.newest_id(),
+            CheckpointOrigin::Part => {}
         }
         self.log_bytes_at_begin[writer_of(origin)] = self.log.consumed_bytes();
         Ok(())
@@ -234,13 +236,8 @@ impl<D: Disk> Engine<D> {
 
     /// Deletes the older checkpoint and purges the log up to the newest one, which then has no
     /// fallback. After a restart, purged entries whose files were not reused can reappear.
-    pub(crate) fn drop_fallback(&mut self) {
+    pub fn drop_fallback(&mut self) {
         self.retained.drop_fallback();
-    }
-
-    /// Whether an old checkpoint is being deleted. Its space and its log files are free afterwards.
-    pub(crate) fn is_removing_checkpoint(&self) -> bool {
-        self.retained.is_removing()
     }
 
     /// Retains the checkpoint at `index`, and the log after it, until a matching
@@ -276,7 +273,12 @@ impl<D: Disk> Engine<D> {
         }
         self.resolve_snapshot_values(origin, &outcome);
         match outcome {
-            Outcome::Failed(error) => events.push(Event::CheckpointFailed { origin, error }),
+            Outcome::Failed(error) => {
+                if matches!(error, CheckpointError::NoSpace { .. }) {
+                    self.return_all_surplus();
+                }
+                events.push(Event::CheckpointFailed { origin, error });
+            }
             Outcome::Durable(kept) if origin == CheckpointOrigin::Part => {
                 let info = kept.info();
                 self.retained.add_part(kept);
@@ -295,6 +297,8 @@ impl<D: Disk> Engine<D> {
                     return;
                 }
                 self.retained.publish(kept);
+                self.forecast.published(&info);
+                self.slots.checkpoint_ended();
                 let consumed = self.log_bytes_at_begin[writer_of(origin)];
                 self.log_bytes_at_checkpoint = LogBytes { before: 0, consumed };
                 self.gauge.checkpoint_begun_at(consumed);

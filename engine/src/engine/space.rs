@@ -1,17 +1,39 @@
-//! Disk space management: frees slots (preallocated log files), preallocates new slots and
-//! checkpoint space, and reports how scarce space is.
+//! Disk space management. Slots (preallocated log files) and checkpoints share one pool, which is
+//! the file system: this module frees, returns and preallocates slots, reserves checkpoint space,
+//! and reports how scarce space is.
+//!
+//! | Condition | Free slots that are not returned |
+//! |---|---|
+//! | The next checkpoints or the overwrites lack space | The reserve for a full disk |
+//! | The spare file lacks its margin, or a checkpoint has failed | The preallocation target |
+//! | Otherwise | As many as the log's demand justifies |
+
+use std::io;
 
 use super::Engine;
-use crate::checkpoint::bytes::file_bytes_of;
-use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
-use crate::disk::{Disk, Health};
+use crate::checkpoint::reserve::{Lack, with_margin};
+use crate::checkpoint::retention::{CheckpointFile, Retained};
+use crate::disk::owner::Owner;
+use crate::disk::{Class, Disk, Done, Health};
+use crate::error::Fault;
 use crate::event::Event;
 use crate::format::TERM_UNKNOWN;
 use crate::log::Log;
-use crate::segment::slots::Needs;
+use crate::segment::slots::{Needs, Purpose};
 use crate::space_level::SpaceInputs;
 use crate::types::{Position, SpaceLevel};
 use crate::values::writer::ValueLog;
+
+/// Which free slots go back to the file system.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Returns {
+    /// None, so that release 0.1.5 can still open the directory.
+    Forbidden,
+    /// Those that the log's demand does not justify.
+    Surplus,
+    /// All beyond the preallocation target, because a checkpoint has found the disk full.
+    All,
+}
 
 impl<D: Disk> Engine<D> {
     /// Returns how scarce disk space is. This level determines which entries may be appended.
@@ -38,7 +60,12 @@ impl<D: Disk> Engine<D> {
                 let bytes = self.log.open_bytes_left() + slots * (slot_bytes / 4 * 3);
                 bytes.max(slot_bytes / 2)
             }
-            SpaceLevel::Low => self.gauge.budget_bytes_left(self.log.consumed_bytes()),
+            SpaceLevel::Low => {
+                let budget = self.gauge.budget_bytes_left(self.log.consumed_bytes());
+                // Without a further slot, half of the segment's last quarter stays for Raft.
+                let left = self.log.open_bytes_left().saturating_sub(slot_bytes / 8);
+                if self.slots.is_exhausted() { budget.min(left) } else { budget }
+            }
             SpaceLevel::Full => 0,
         };
         bytes.saturating_sub(self.log.queued_bytes() as u64)
@@ -47,14 +74,57 @@ impl<D: Disk> Engine<D> {
     /// Whether the file system is full and few preallocated log files are free. This can be true
     /// before [`Engine::space_level`] drops.
     pub fn is_short_of_slots(&self) -> bool {
-        self.slots.is_starved() || self.slots.is_nearly_starved()
+        self.slots.is_starved() || self.slots.shortfall() > 0
     }
 
-    /// Whether the log cannot rely on free slots. Unlike [`Engine::space_level`], this ignores a
-    /// reserve for checkpoints that is too small, because free slots could never enlarge it.
+    /// Returns how many bytes of log files the caller should free, because the disk is full. It is
+    /// 0 while new files can be created, and includes a margin that keeps [`Engine::space_level`]
+    /// from dropping again. Files that only wait for checkpoints are not subtracted.
+    pub fn shortfall_bytes(&self) -> u64 {
+        self.slots.shortfall() as u64 * self.meta.slot_bytes
+    }
+
+    /// Records how many bytes of log files the caller can free without deleting current data.
+    pub fn expect_relief(&mut self, bytes: u64) {
+        self.relief_bytes = bytes;
+    }
+
+    /// Whether there is space for more data, at the latest after the [expected
+    /// relief](Engine::expect_relief). [`Engine::appendable_bytes`] still applies.
+    pub fn has_space_to_grow(&self) -> bool {
+        self.space_level() == SpaceLevel::Plenty
+            || (1..=self.relief_bytes).contains(&self.shortfall_bytes())
+    }
+
+    /// Lets the engine return surplus log files to the file system from now on. The first return
+    /// raises the directory's format version, so that release 0.1.5 cannot open it any more.
+    pub fn allow_returning_slots(&mut self) {
+        if self.returns == Returns::Forbidden {
+            self.returns = Returns::Surplus;
+        }
+    }
+
+    /// Whether space that checkpoints free now would be put to use: the disk is nearly full, or the
+    /// log is idle and returns its free files.
+    pub fn wants_space(&self) -> bool {
+        self.is_short_of_slots()
+            || self.spare.is_tight()
+            || self.returns != Returns::Forbidden && self.slots.is_log_idle()
+    }
+
+    /// Returns by how many bytes two more checkpoints would reduce the checkpoint reserve, because
+    /// they measure the size of the state's recent growth.
+    pub fn excess_reserve_bytes(&self) -> u64 {
+        let next = with_margin(self.forecast.next_bytes(self.retained.infos()));
+        self.spare.bytes().max(self.spare_bytes_needed()).saturating_sub(next)
+    }
+
+    /// Whether the log has no room for further entries beside its reserve for a full disk.
     pub(crate) fn lacks_slots(&self) -> bool {
         let is_low = self.spare.is_low_for_overwrites() || self.health().is_low_for_overwrites;
-        is_low || (self.slots.is_starved() && !self.slots.has_enough_ready())
+        let is_at_end = self.gauge.is_in_raft_reserve(self.log.open_bytes_left());
+        let wanted = self.slots.reserve() + usize::from(is_at_end);
+        is_low || (self.slots.is_starved() && self.slots.ready_count() < wanted)
     }
 
     /// Makes the log open a segment if it has none, as after a torn write. No slot is freed before.
@@ -62,15 +132,34 @@ impl<D: Disk> Engine<D> {
         self.log.ensure_open_segment();
     }
 
+    /// Opens the next segment if the open one is in its last quarter, so that its slot can be freed.
+    /// Returns whether it has submitted a write.
+    pub(crate) fn leave_full_segment(&mut self, now_us: u64) -> bool {
+        let is_at_end = self.gauge.is_in_raft_reserve(self.log.open_bytes_left());
+        let slot = self.slots.ready_for(Purpose::Entries).filter(|_| is_at_end);
+        slot.is_some_and(|slot| self.roll_early(now_us, slot))
+    }
+
+    /// Opens the next log segment in `slot`; see [`Log::roll_early`]. Returns whether it has
+    /// submitted a write.
+    pub(super) fn roll_early(&mut self, now_us: u64, slot: u32) -> bool {
+        let Some(built) = self.log.roll_early(now_us, slot, &mut self.warming) else {
+            return false;
+        };
+        self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
+        true
+    }
+
     /// Returns how many bytes two more checkpoints would free, if the first is taken at entry `at`.
     /// `live_bytes` returns the bytes of live values in a log file.
     ///
     /// The result counts log files without live values. It also counts the dead bytes of files that
     /// the garbage collector could compact after those checkpoints. It excludes files that a pinned
-    /// checkpoint retains.
+    /// checkpoint or [`Engine::keep_log_after`] retains.
     pub fn freeable_bytes(&self, at: u64, live_bytes: &dyn Fn(u32) -> u64) -> u64 {
         let pinned = self.retained.pinned();
         let upto = pinned.map_or(at, |kept| at.min(kept.info().keeps_after.index));
+        let upto = self.kept_after().map_or(upto, |index| upto.min(index));
         let capture_seq = pinned.map_or(u64::MAX, CheckpointFile::capture_seq);
         let is_pinned = |slot| self.retained.is_pinned(slot);
         let waiting = self.log.sealed_upto(upto).chain(self.values.committed_before(capture_seq));
@@ -88,7 +177,7 @@ impl<D: Disk> Engine<D> {
     /// if the file is free. A file that only pins keep from reuse counts as free.
     #[cfg(feature = "simulated")]
     pub fn segment_salts(&self) -> impl Iterator<Item = Option<u64>> {
-        (0..).take(self.slots.count()).map(|slot| {
+        (0..self.slots.end()).map(|slot| {
             let is_used = self.slots.is_open(slot) || self.slots.is_immutable(slot);
             is_used.then(|| self.slots.salt(slot))
         })
@@ -105,21 +194,24 @@ impl<D: Disk> Engine<D> {
         self.keeps_log_after = index;
     }
 
+    fn kept_after(&self) -> Option<u64> {
+        self.keeps_log_after.filter(|_| !self.is_short_of_slots())
+    }
+
     /// Returns the position up to which neither a checkpoint nor the caller needs the log.
     pub(super) fn purgeable_upto(&self) -> Option<Position> {
         let covered = self.retained.purgeable_upto()?;
-        let is_kept = |index: &u64| *index < covered.index && !self.is_short_of_slots();
-        let kept = self.keeps_log_after.filter(is_kept).and_then(|index| {
+        let kept = self.kept_after().filter(|index| *index < covered.index).and_then(|index| {
             let term = self.log.index().term_at(index).filter(|term| *term != TERM_UNKNOWN)?;
             Some(Position { index, term })
         });
         kept.or(Some(covered))
     }
 
-    /// Sets the expected body size of the next checkpoint, so that the engine reserves space for
-    /// it.
+    /// Sets an upper bound on the body size of the next checkpoint, so that the engine reserves
+    /// space for it.
     pub fn expect_checkpoint(&mut self, body_bytes: u64) {
-        self.expected_bytes = body_bytes;
+        self.forecast.expect(body_bytes);
     }
 
     /// Frees the slots (preallocated log files) that are no longer needed. The log needs a slot
@@ -141,13 +233,13 @@ impl<D: Disk> Engine<D> {
         self.slots.free_unpinned();
     }
 
-    /// Preallocates space for the next checkpoint first, then new log files.
+    /// Returns surplus log files. Preallocates space for the next checkpoint first, then new log
+    /// files.
     pub(super) fn reserve_space(&mut self, now_us: u64) {
         self.spare.set_needed_bytes(self.spare_bytes_needed());
-        self.spare.set_slots_starved(self.slots.is_nearly_starved());
-        if !self.retained.is_removing() {
-            // Deleting an old checkpoint frees about as much space as the next one needs, so
-            // reserve that space only after the deletion.
+        self.spare.set_slots_starved(self.slots.has_failed());
+        self.return_surplus(now_us);
+        if !self.is_freeing_space() {
             self.spare.advance(now_us, &mut self.disk);
         }
         let is_low = self.health().is_low_for_overwrites;
@@ -164,17 +256,75 @@ impl<D: Disk> Engine<D> {
         self.spare.allows_new_slots() && !self.health().is_low_for_overwrites
     }
 
-    /// Returns how many bytes to reserve for the next checkpoint. This is the size of the newest
-    /// checkpoint or the caller's estimate, whichever is larger. Until two checkpoints exist,
-    /// writing a new one frees no space, so the missing checkpoints are reserved for as well.
-    fn spare_bytes_needed(&self) -> u64 {
-        let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
-        let bytes = match newest.max(self.expected_bytes) {
-            0 => 0,
-            bytes => file_bytes_of(bytes).unwrap_or(u64::MAX),
+    /// Whether a deletion is in progress or due, whose space the spare file should wait for.
+    pub(super) fn is_freeing_space(&self) -> bool {
+        self.retained.is_removing()
+            || self.spare.lack() == Some(Lack::Margin)
+                && (self.slots.is_returning() || self.has_surplus())
+    }
+
+    /// Whether the space for the next checkpoint is about to become available. On a full disk, a
+    /// checkpoint that begins earlier fails.
+    pub fn is_reserving(&self) -> bool {
+        self.is_freeing_space() || self.spare.is_growing()
+    }
+
+    /// Whether the engine is still moving space between slots and checkpoints.
+    pub(crate) fn is_moving_space(&self) -> bool {
+        self.is_reserving()
+            || self.slots.is_returning()
+            || self.has_surplus()
+            || self.spare.is_too_small() && self.spare.lack() != Some(Lack::Needed)
+    }
+
+    /// Makes the engine return the free slots that only the log's demand has justified.
+    pub(super) fn return_all_surplus(&mut self) {
+        if self.returns == Returns::Surplus {
+            self.returns = Returns::All;
+        }
+    }
+
+    pub(super) fn next_return_us(&self) -> Option<u64> {
+        self.slots.next_return_us().filter(|_| self.returns != Returns::Forbidden)
+    }
+
+    pub(super) fn complete_return(
+        &mut self,
+        now_us: u64,
+        result: io::Result<Done>,
+    ) -> Result<(), Fault> {
+        if self.slots.complete_return(now_us, result, &mut self.disk)? {
+            self.spare.space_freed();
+        }
+        Ok(())
+    }
+
+    /// Whether a free slot should go back to the file system now; see the module's table.
+    fn has_surplus(&self) -> bool {
+        let keep = match self.returns {
+            Returns::Forbidden => return false,
+            _ if self.spare.is_starved() || self.health().is_low_for_overwrites => {
+                self.slots.reserve()
+            }
+            Returns::Surplus if self.spare.lack().is_none() => self.slots.in_demand(),
+            Returns::Surplus | Returns::All => self.slots.ready_target(),
         };
-        let missing = RETAINED_COUNT.saturating_sub(self.retained.infos().len());
-        bytes.saturating_mul(1 + missing as u64)
+        self.slots.has_more_than(keep)
+    }
+
+    fn return_surplus(&mut self, now_us: u64) {
+        self.slots.observe(now_us, self.log.consumed_bytes());
+        if self.has_surplus() {
+            if self.raise_format(now_us) {
+                self.slots.begin_return(&mut self.disk);
+            }
+        } else if self.returns == Returns::All {
+            self.returns = Returns::Surplus;
+        }
+    }
+
+    fn spare_bytes_needed(&self) -> u64 {
+        self.forecast.reserve_bytes(self.retained.infos(), self.retained.retained_count())
     }
 
     pub(super) fn update_space_level(&mut self, events: &mut Vec<Event>) {

@@ -34,7 +34,7 @@ impl<D: Disk> Engine<D> {
     /// bounded amount from it. Call this about ten times a second.
     pub fn resize_caches(&mut self, bytes_max: u64, live_bytes: &dyn Fn(u32) -> u64) {
         let bytes_max = bytes_max.min(self.log.options().cache_bytes_max as u64);
-        let live_total = (0..).take(self.slots.count()).map(live_bytes).sum();
+        let live_total = (0..self.slots.end()).map(live_bytes).sum();
         self.reader.resize_value_cache(bytes_max, live_total);
         let left = bytes_max.saturating_sub(self.reader.cached_bytes());
         let payload_bytes = self.log.counters().payload_bytes;
@@ -225,11 +225,7 @@ impl<D: Disk> Engine<D> {
         let may_grow = owner != ValuesOwner::History || !self.slots.is_starved();
         let ready_slot = self.slots.ready_for(purpose).filter(|_| may_grow);
         if let Some(slot) = ready_slot.filter(|_| self.would_block_log(owner)) {
-            let Some(built) = self.log.roll_early(now_us, slot, &mut self.warming) else {
-                return false;
-            };
-            self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
-            return true;
+            return self.roll_early(now_us, slot);
         }
         let Some(built) =
             self.values.next_frame(owner, ready_slot, self.capture_seq, &mut self.warming)

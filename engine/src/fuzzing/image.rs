@@ -40,6 +40,8 @@ pub(super) fn recover_patched(data: &[u8]) {
         slot_bytes: SLOT_BYTES as u64,
         checkpoints,
         held: &[],
+        closed_seq: 0,
+        has_returned: false,
         on_damage: OnDamage::Refuse,
         marked_kind: Some(MARKED_KIND),
         defers_verification: false,
@@ -180,8 +182,8 @@ fn seal_segment(block: &mut [u8]) {
 }
 
 impl Slots for Patched {
-    fn count(&self) -> u32 {
-        u32::try_from(self.0.len()).expect("few slots")
+    fn numbers(&self) -> Vec<u32> {
+        (0..).take(self.0.len()).collect()
     }
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {

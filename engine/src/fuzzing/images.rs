@@ -36,7 +36,7 @@ use crate::types::CheckpointInfo;
 use super::oracle::Content;
 use super::points::{CrashPoint, Recorder};
 use super::script::{cleaning_options, continue_run, deferring, run_steps};
-use super::slot_stats::SlotStats;
+use super::slot_stats::{SlotStats, is_returning};
 use super::world::World;
 
 /// The limit for exhaustive crash testing. If at most this many changes (sectors, file sizes and
@@ -121,6 +121,12 @@ pub struct Counters {
     /// Log files that were reused after holding a value segment, which stores values outside log
     /// entries.
     pub values_reused: u64,
+    /// Log files that were returned to the file system.
+    pub slots_returned: u64,
+    /// Returned log files that were created again.
+    pub slots_recreated: u64,
+    /// Number of post-crash disk states from a power loss during the return of a log file.
+    pub while_returning: u64,
 }
 
 impl Counters {
@@ -131,6 +137,8 @@ impl Counters {
         self.slots_cleaned += slot_stats.slots_cleaned;
         self.cleaned_reused += slot_stats.cleaned_reused;
         self.values_reused += slot_stats.values_reused;
+        self.slots_returned += slot_stats.slots_returned;
+        self.slots_recreated += slot_stats.slots_recreated;
     }
 }
 
@@ -238,6 +246,7 @@ fn is_encrypted(scenario: u64) -> bool {
 fn world_of(scenario: u64, seed: u64) -> World {
     let mut world = World::new(seed, options(scenario), SimFaults::none());
     world.preallocates = scenario % 3 != 1;
+    world.returns_slots = scenario % 13 < 9;
     world.encrypted_if(is_encrypted(scenario))
 }
 
@@ -364,6 +373,7 @@ impl Explorer {
         counters: &mut Counters,
     ) {
         self.cut_power(point, differing, choice);
+        counters.while_returning += u64::from(is_returning(&self.world.disk));
         let found = self.world.open_and_check("the image");
         let (log, kept) = (self.world.oracle.certain(), self.world.engine().checkpoints().to_vec());
         counters.images += 1;

@@ -66,12 +66,14 @@ pub(super) fn deferring(options: Options) -> Options {
     }
 }
 
-/// Runs a script. Recovery defers old log unless bit 1 of the first step's argument is set.
+/// Runs a script. Recovery defers old log unless bit 1 of the first step's argument is set. Bit 2
+/// lets the engine return log files.
 fn run(script: &[u8], options: Options) {
     let defers = script.get(1).is_none_or(|amount| amount & 2 == 0);
     let options = if defers { deferring(options) } else { options };
     let world = World::new(script.len() as u64, options, SimFaults::none());
     let mut world = world.encrypted_if(is_encrypted(script));
+    world.returns_slots = script.get(1).is_some_and(|amount| amount & 4 != 0);
     run_steps(&mut world, script);
     world.open_and_check("an open after a clean one");
 }

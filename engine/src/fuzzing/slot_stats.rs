@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::keyring::TestKeyring;
 use crate::disk::simulated::SimDisk;
-use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
+use crate::format::{SEGMENT_HEADER_BYTES, slot_path, tombstone_path};
+use crate::names::{SlotName, slot_number};
 use crate::options::Options;
 use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::kind::SegmentKind;
@@ -23,9 +24,22 @@ pub(super) struct SlotStats {
     uses: BTreeMap<u32, SlotUse>,
     /// The log files from which the garbage collector has moved all live values.
     emptied: BTreeSet<u32>,
+    returned: BTreeSet<u32>,
+    pub(super) slots_returned: u64,
+    pub(super) slots_recreated: u64,
     pub(super) slots_cleaned: u64,
     pub(super) cleaned_reused: u64,
     pub(super) values_reused: u64,
+}
+
+/// Whether a tombstone still has blocks, because its return has not ended.
+pub(super) fn is_returning(disk: &SimDisk) -> bool {
+    let is_tombstone = |path: &&String| {
+        let name = path.split_once('/').and_then(|(_, name)| slot_number(name));
+        matches!(name, Some((_, SlotName::Tombstone)))
+    };
+    let has_blocks = |path: &String| disk.read_file(path).is_some_and(|file| !file.is_empty());
+    disk.files().iter().filter(is_tombstone).any(has_blocks)
 }
 
 impl SlotStats {
@@ -49,7 +63,15 @@ impl SlotStats {
     ) {
         self.emptied.retain(|slot| !live.contains(slot));
         for slot in 0.. {
-            let Some(mut file) = disk.read_file(&slot_path(slot)) else { return };
+            let Some(mut file) = disk.read_file(&slot_path(slot)) else {
+                if disk.read_file(&tombstone_path(slot)).is_none() {
+                    return;
+                }
+                self.slots_returned += u64::from(self.returned.insert(slot));
+                self.uses.remove(&slot);
+                continue;
+            };
+            self.slots_recreated += u64::from(self.returned.remove(&slot));
             let block = &mut file[..SEGMENT_HEADER_BYTES];
             if options.keyring.is_some() {
                 TestKeyring::decrypt(&slot_path(slot), block);

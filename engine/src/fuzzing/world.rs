@@ -71,6 +71,8 @@ pub struct World {
     /// Whether the file system reserves blocks on allocation. If not, each new log file is
     /// zero-filled before it gets its name.
     pub preallocates: bool,
+    /// Whether the engine may return surplus log files to the file system.
+    pub returns_slots: bool,
     /// The newest checkpoint that was reported durable.
     pub checkpoint: Option<CheckpointInfo>,
     /// The log files that the next checkpoint declares as storing its values.
@@ -107,6 +109,7 @@ impl World {
             oracle: Oracle::default(),
             options,
             preallocates: true,
+            returns_slots: false,
             checkpoint: None,
             slots: Vec::new(),
             events: Vec::new(),
@@ -176,7 +179,10 @@ impl World {
         let disk = FusedDisk::new(&self.disk, &self.fuse, self.recorder.clone(), self.preallocates);
         let opened = open(disk, Path::new("data"), options, IDENTITY);
         self.update_recorder(false);
-        let Opened { engine, recovered } = opened?;
+        let Opened { mut engine, recovered } = opened?;
+        if self.returns_slots {
+            engine.allow_returning_slots();
+        }
         self.engine = Some(engine);
         Ok(recovered)
     }

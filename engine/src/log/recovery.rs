@@ -39,8 +39,8 @@ mod search;
 
 /// Read access to the slots, the preallocated files that store the log.
 pub(crate) trait Slots {
-    /// Returns the number of log files (slots), which are numbered from 0.
-    fn count(&self) -> u32;
+    /// Returns the numbers of the log files (slots), ascending.
+    fn numbers(&self) -> Vec<u32>;
     /// Reads `bytes` at `offset` of log file `slot` from the device, replacing the contents of
     /// `into`. Fills unreadable blocks with bytes that fail every check, and returns their offsets.
     ///
@@ -76,6 +76,10 @@ pub(crate) struct RecoveryInput<'a> {
     /// The log files that store values of a retained checkpoint. These files have not been reused
     /// since that checkpoint became durable.
     pub(crate) held: &'a [u32],
+    /// See [`crate::Meta::closed_seq`].
+    pub(crate) closed_seq: u64,
+    /// Whether log files may have been returned to the file system, and created again.
+    pub(crate) has_returned: bool,
     pub(crate) on_damage: OnDamage,
     /// Entries of this kind are returned to the caller, in [`RecoveredLog::marked`].
     pub(crate) marked_kind: Option<u8>,
@@ -162,6 +166,7 @@ const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 /// | in the newest segment         | a later frame of the same segment | corrupt         |
 /// | in the newest segment         | a frame in another slot           | corrupt         |
 /// | in the newest segment         | a checkpoint taken on this node   | corrupt         |
+/// | in the newest segment         | `META`, since a clean close       | corrupt         |
 /// | in the newest segment         | none, even if valid frames follow | torn: truncated |
 ///
 /// A segment header is a watermark because a new segment is opened only after all earlier frames
@@ -181,6 +186,7 @@ pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
         Proof::Successor => true,
         Proof::LaterFrame { durable_seq }
         | Proof::OtherSlot { durable_seq, .. }
+        | Proof::Closed { durable_seq }
         | Proof::Checkpoint { durable_seq, .. } => *durable_seq >= seq,
     };
     match witnesses.iter().find(covers_frame) {
@@ -246,7 +252,7 @@ struct Recovery<'a> {
     bytes: Vec<u8>,
     bytes_scanned: u64,
     /// What each log file starts with.
-    starts: Vec<Start>,
+    starts: BTreeMap<u32, Start>,
     /// The highest segment number among the value segments. Value segments store values outside the
     /// log.
     values_number: u64,
@@ -260,6 +266,8 @@ struct Recovery<'a> {
     marked: Vec<(Location, Entry)>,
     /// See [`crate::Report::lost_segment`].
     lost_segment: Option<u64>,
+    /// Whether no file has `lost_segment`, and its file may have been returned.
+    is_lost_segment_returned: bool,
 }
 
 /// The content of a log file's first two blocks.
@@ -301,13 +309,14 @@ impl<'a> Recovery<'a> {
             tag,
             bytes: Vec::new(),
             bytes_scanned: 0,
-            starts: Vec::new(),
+            starts: BTreeMap::new(),
             values_number: 0,
             torn: None,
             unreadable: Vec::new(),
             suspect,
             marked: Vec::new(),
             lost_segment: None,
+            is_lost_segment_returned: false,
         }
     }
 
@@ -321,7 +330,7 @@ impl<'a> Recovery<'a> {
     /// Reads the start of every log file, and returns the log segment headers by segment number.
     fn headers(&mut self) -> Result<BTreeMap<u64, SegmentHeader>, OpenError> {
         let mut headers: BTreeMap<u64, SegmentHeader> = BTreeMap::new();
-        for slot in 0..self.slots.count() {
+        for slot in self.slots.numbers() {
             if self.read(slot, START_BYTES).contains(&0) {
                 return Err(self.unreadable(slot, 0));
             }
@@ -331,14 +340,15 @@ impl<'a> Recovery<'a> {
                 slot,
                 self.input.slot_bytes,
             );
-            self.starts.push(match &head {
+            let start = match &head {
                 FirstBlock::Segment(header) if has_first_frame(&self.bytes, header, self.tag) => {
                     Start::Valid
                 }
                 FirstBlock::Segment(_) => Start::BadFrame,
                 FirstBlock::Bad(_) => Start::BadHeader,
                 FirstBlock::Blank => Start::Blank,
-            });
+            };
+            self.starts.insert(slot, start);
             let FirstBlock::Segment(header) = head else { continue };
             if header.kind == SegmentKind::Values {
                 self.values_number = self.values_number.max(header.number);
@@ -382,6 +392,8 @@ impl<'a> Recovery<'a> {
             };
             let Some(scanned) = scanned else {
                 self.lost_segment = Some(number);
+                self.is_lost_segment_returned =
+                    self.input.has_returned && !headers.contains_key(&number);
                 break;
             };
             segments.push_front(scanned);
@@ -536,6 +548,7 @@ impl<'a> Recovery<'a> {
         if !mutant::is(Mutant::OtherSlotProvesNothing) {
             self.collect_slot_watermarks(segments, newest, first_seq, &mut witnesses)?;
         }
+        witnesses.push(Proof::Closed { durable_seq: self.input.closed_seq });
         Ok(witnesses)
     }
 
@@ -559,7 +572,7 @@ impl<'a> Recovery<'a> {
         segments: &VecDeque<Scanned>,
         newest: Option<SegmentHeader>,
     ) -> Result<RecoveredLog, OpenError> {
-        let blank = (0..).zip(&self.starts).filter(|(_, start)| **start == Start::Blank);
+        let blank = self.starts.iter().filter(|(_, start)| **start == Start::Blank);
         let mut log = RecoveredLog {
             hard_state: newest.map(|header| header.hard_state).unwrap_or_default(),
             index: LogIndex::default(),
@@ -574,13 +587,13 @@ impl<'a> Recovery<'a> {
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
             epoch: newest.map_or(0, |header| header.epoch),
-            blank: blank.map(|(slot, _)| slot).collect(),
+            blank: blank.map(|(slot, _)| *slot).collect(),
             frames: 0,
             bytes_scanned: self.bytes_scanned,
             torn: self.torn,
             holes: Vec::new(),
             was_reset: false,
-            lost_segment: self.lost_segment,
+            lost_segment: self.lost_segment.filter(|_| !self.is_lost_segment_returned),
             marked: Vec::new(),
         };
         if let Some(oldest) = segments.front() {

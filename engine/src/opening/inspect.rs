@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::slot_files::SlotFiles;
+use super::slot_files::{Files, SlotFiles};
 use super::{Checkpoints, DiscardSink, Extent, Opening, recovered};
 use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::{Check, Damage};
+use crate::disk::Disk;
 use crate::disk::encrypted::Encrypted;
-use crate::disk::{Disk, FileId};
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, checkpoint_path, slot_path};
 use crate::keyring::Keyring;
@@ -122,7 +122,7 @@ impl Opening<'_> {
     fn held(
         &mut self,
         meta: &Meta,
-        files: &[FileId],
+        files: &Files,
         checkpoints: &Checkpoints,
         log: &RecoveredLog,
     ) -> Result<(Vec<HeldSegment>, Vec<Damage>), OpenError> {
@@ -146,7 +146,7 @@ impl Opening<'_> {
     }
 
     /// Reads and classifies the first block of a log file.
-    fn head(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> FirstBlock {
+    fn head(&mut self, meta: &Meta, files: &Files, slot: u32) -> FirstBlock {
         let mut block = Vec::new();
         let mut slots = SlotFiles::new(&mut self.io, files);
         slots.read(slot, 0, SEGMENT_HEADER_BYTES as u64, &mut block);
@@ -154,12 +154,7 @@ impl Opening<'_> {
     }
 
     /// Reads a whole log file. Returns its header, its bytes and the offsets of unreadable blocks.
-    fn slot(
-        &mut self,
-        meta: &Meta,
-        files: &[FileId],
-        slot: u32,
-    ) -> (FirstBlock, Vec<u8>, Vec<u64>) {
+    fn slot(&mut self, meta: &Meta, files: &Files, slot: u32) -> (FirstBlock, Vec<u8>, Vec<u64>) {
         let mut bytes = Vec::new();
         let mut slots = SlotFiles::new(&mut self.io, files);
         let refused = slots.read(slot, 0, meta.slot_bytes, &mut bytes);
@@ -341,7 +336,7 @@ impl Opening<'_> {
         self.dump_checkpoints(meta, show)?;
         let files = self.slots(meta)?;
         let mut segments = Vec::new();
-        for slot in 0..u32::try_from(files.len()).expect("slots are numbered in 32 bits") {
+        for &slot in files.keys() {
             match self.head(meta, &files, slot) {
                 FirstBlock::Blank => show(Dumped::NoSegment(slot, None))?,
                 FirstBlock::Bad(check) => show(Dumped::NoSegment(slot, Some(check)))?,

@@ -40,7 +40,7 @@ pub fn change_meta<D: Disk>(
     // Write `META` with the new log ID, and with no required log files, before deleting any file.
     // If the deletion is interrupted, the remaining files then cannot be mistaken for the current
     // log.
-    meta.slots_min = 0;
+    (meta.slots_min, meta.closed_seq) = (0, 0);
     meta::store(&mut opening.io, &meta)?;
     opening.remove_all()
 }

@@ -11,10 +11,13 @@ use crate::log::recovery::Slots;
 /// slot to the segment's end.
 pub(super) type Copies = BTreeMap<u32, RegionWriter>;
 
+/// The open log files by slot. A slot that was returned to the file system has none.
+pub(super) type Files = BTreeMap<u32, FileId>;
+
 /// The open slot files of a directory.
 pub(super) struct SlotFiles<'a, 'b> {
     io: &'a mut Blocking<'b>,
-    files: &'a [FileId],
+    files: &'a Files,
     slot_bytes: usize,
     copies: Copies,
     copies_bytes_max: usize,
@@ -22,7 +25,7 @@ pub(super) struct SlotFiles<'a, 'b> {
 
 impl<'a, 'b> SlotFiles<'a, 'b> {
     /// Wraps `files`, and keeps no copies.
-    pub(super) fn new(io: &'a mut Blocking<'b>, files: &'a [FileId]) -> SlotFiles<'a, 'b> {
+    pub(super) fn new(io: &'a mut Blocking<'b>, files: &'a Files) -> SlotFiles<'a, 'b> {
         SlotFiles { io, files, slot_bytes: 0, copies: Copies::new(), copies_bytes_max: 0 }
     }
 
@@ -38,12 +41,12 @@ impl<'a, 'b> SlotFiles<'a, 'b> {
 }
 
 impl Slots for SlotFiles<'_, '_> {
-    fn count(&self) -> u32 {
-        u32::try_from(self.files.len()).expect("slots are numbered in 32 bits")
+    fn numbers(&self) -> Vec<u32> {
+        self.files.keys().copied().collect()
     }
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
-        self.io.read_range(self.files[slot as usize], offset, bytes, into)
+        self.io.read_range(self.files[&slot], offset, bytes, into)
     }
 
     fn read_streaming(
@@ -53,7 +56,7 @@ impl Slots for SlotFiles<'_, '_> {
         into: &mut Vec<u8>,
         seen: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
-        self.io.read_streaming(self.files[slot as usize], 0, bytes, into, seen)
+        self.io.read_streaming(self.files[&slot], 0, bytes, into, seen)
     }
 
     fn keep(&mut self, slot: u32, segment: &[u8]) {

@@ -96,6 +96,7 @@ impl<'a> Opening<'a> {
             incarnation,
             slot_bytes: options.slot_bytes,
             slots_min: 0,
+            closed_seq: 0,
             data_key,
             application: Vec::new(),
         };

@@ -27,26 +27,31 @@
 //!          take                  only checkpoints need it
 //! Free ──────────▶ Written ────────────────────────────────▶ Held
 //!  ▲                  │ nothing needs it                       │ nothing needs it
-//!  └── no reader ── Retired ◀──────────────────────────────────┘
+//!  ├── no reader ── Retired ◀──────────────────────────────────┘
+//!  ▼ surplus
+//! Absent, until preallocation creates the file again
 //! ```
 //!
 //! Invariants:
-//! - Slots are numbered densely from 0.
+//! - Slots are numbered densely from 0. Each has a log file or a tombstone at all times.
 //! - A free slot is reused only when no reader of its previous segment remains.
 //! - A new segment takes the lowest free slot. Recovery relies on that order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use crate::disk::health::FREE_BYTES_MIN;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
 use crate::error::Fault;
-use crate::format::{SLOT_DIR, slot_path, slot_temporary_path};
+use crate::format::{SLOT_DIR, slot_path, slot_temporary_path, tombstone_path};
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::segment::header::Segment;
 use crate::segment::pins::{Pins, RetiredSlots};
+use crate::segment::returning::{Progress, Returning};
+use crate::segment::surplus::Demand;
 use crate::segment::zero_fill::ZeroFill;
 
 /// The reason for requesting a free log file (slot). It determines whether the request may take one
@@ -79,7 +84,8 @@ enum Usage {
 
 #[derive(Debug)]
 struct Slot {
-    file: FileId,
+    /// `None` if the file was returned to the file system, or is being returned.
+    file: Option<FileId>,
     usage: Usage,
     readers: u32,
     /// A random value that identifies the file's current segment. It is 0 if the segment was opened
@@ -117,6 +123,8 @@ enum Step {
     Syncing,
     Renaming,
     SyncingDir,
+    /// Removes the tombstone that the new file replaces.
+    RemovingTombstone,
     /// Cleanup after a full disk: the temporary file is closed and then removed.
     Closing,
     Removing,
@@ -130,6 +138,13 @@ pub(crate) struct SlotTable {
     ready: BTreeSet<u32>,
     /// The log files that are no longer needed, but cannot be reused until readers drop their pins.
     retired: RetiredSlots,
+    /// The slots that have a tombstone instead of a log file.
+    tombstones: BTreeSet<u32>,
+    demand: Demand,
+    returning: Option<Returning>,
+    /// Backoff deadline after the file system was too full for a return.
+    return_at_us: Option<u64>,
+    returned_count: u64,
     preallocation: Option<Preallocation>,
     /// The next operation of `preallocation`, if it has not been submitted yet.
     postponed: Option<Op>,
@@ -138,6 +153,9 @@ pub(crate) struct SlotTable {
     ready_target: usize,
     to_free: usize,
     to_keep: usize,
+    /// On a full disk, the caller should free this many log files beyond `ready_target`, so that
+    /// writes continue while checkpoints free the next ones.
+    margin: usize,
     /// The number of free log files that the garbage collector must leave for log entries, so that
     /// appends need not wait for preallocation.
     kept_for_entries: usize,
@@ -150,12 +168,23 @@ pub(crate) struct SlotTable {
 }
 
 impl SlotTable {
-    /// Creates the table from the existing slot files, in slot order. All slots start out free.
-    pub(crate) fn new(files: Vec<FileId>, options: &Options) -> SlotTable {
+    /// Creates the table from the existing slot files and tombstones. All files start out free.
+    pub(crate) fn new(
+        files: &BTreeMap<u32, FileId>,
+        tombstones: BTreeSet<u32>,
+        options: &Options,
+    ) -> SlotTable {
+        let numbers = (0..).take(files.len() + tombstones.len());
         let Options { slot_bytes, slots_ready, slots_to_free, slots_to_keep, .. } = *options;
         SlotTable {
-            ready: (0..).take(files.len()).collect(),
-            slots: files.into_iter().map(Slot::free).collect(),
+            ready: files.keys().copied().collect(),
+            slots: numbers.map(|slot| Slot::free(files.get(&slot).copied())).collect(),
+            tombstones,
+            demand: Demand::new(slot_bytes),
+            returning: None,
+            return_at_us: None,
+            returned_count: 0,
+            margin: slots_ready,
             retired: RetiredSlots::default(),
             preallocation: None,
             postponed: None,
@@ -170,8 +199,19 @@ impl SlotTable {
         }
     }
 
+    /// Returns the number of log files.
     pub(crate) fn count(&self) -> usize {
-        self.slots.len()
+        self.slots.len() - self.tombstones.len()
+    }
+
+    /// Returns the number after the highest slot.
+    pub(crate) fn end(&self) -> u32 {
+        u32::try_from(self.slots.len()).expect("slots are numbered in 32 bits")
+    }
+
+    /// Returns whether `slot` has a log file.
+    pub(crate) fn exists(&self, slot: u32) -> bool {
+        self.slots.get(slot as usize).is_some_and(|slot| slot.file.is_some())
     }
 
     pub(crate) fn slot_bytes(&self) -> u64 {
@@ -183,7 +223,7 @@ impl SlotTable {
     }
 
     pub(crate) fn file(&self, slot: u32) -> FileId {
-        self.slots[slot as usize].file
+        self.slots[slot as usize].file.expect("the slot has a log file")
     }
 
     /// Returns the slot that a new segment can take now. A write of zeros to that slot must
@@ -210,12 +250,12 @@ impl SlotTable {
             Purpose::Entries => self.to_keep + self.to_free,
             Purpose::Cleaning => self.to_keep + self.to_free + self.kept_for_entries,
         };
-        reserved.min(self.slots.len().saturating_sub(1) / 2)
+        reserved.min(self.count().saturating_sub(1) / 2)
     }
 
     /// Returns how many free log files are still available for log entries if the disk is full.
     pub(crate) fn ready_for_entries(&self) -> usize {
-        let kept = self.to_keep.min(self.slots.len().saturating_sub(1) / 2);
+        let kept = self.to_keep.min(self.count().saturating_sub(1) / 2);
         self.ready_count().saturating_sub(kept)
     }
 
@@ -233,8 +273,9 @@ impl SlotTable {
     /// identifies the segment.
     pub(crate) fn take(&mut self, slot: u32, salt: u64) {
         self.zero_fill.remove(slot);
+        self.demand.slot_taken();
         self.change(slot, |slot| {
-            assert!(slot.usage == Usage::Free);
+            assert!(slot.usage == Usage::Free && slot.file.is_some());
             *slot = Slot { usage: Usage::Written, salt, sealed: None, ..*slot };
         });
     }
@@ -390,14 +431,111 @@ impl SlotTable {
         self.retry_at_us.is_some() && !self.has_enough_ready()
     }
 
-    pub(crate) fn has_enough_ready(&self) -> bool {
+    fn has_enough_ready(&self) -> bool {
         self.ready_count() >= self.ready_target
     }
 
-    /// Returns whether the last preallocation ran out of space, and the number of free log files is
-    /// below twice the number that preallocation aims for.
-    pub(crate) fn is_nearly_starved(&self) -> bool {
-        self.retry_at_us.is_some() && self.ready_count() < 2 * self.ready_target
+    /// Returns the number of free log files that preallocation aims for.
+    pub(crate) fn ready_target(&self) -> usize {
+        self.ready_target
+    }
+
+    /// Returns the number of free log files that are reserved for a full disk; at least one.
+    pub(crate) fn reserve(&self) -> usize {
+        (self.to_free + self.to_keep).max(1)
+    }
+
+    /// Returns whether the last preallocation ran out of space.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.retry_at_us.is_some()
+    }
+
+    /// Returns how many more log files should be freed, because the disk has no space for new ones.
+    /// One of them is for a starved checkpoint reserve, whose exact lack is unknown.
+    pub(crate) fn shortfall(&self) -> usize {
+        if !self.has_failed() && !self.is_spare_starved {
+            return 0;
+        }
+        let wanted = self.ready_target + self.margin + usize::from(self.is_spare_starved);
+        wanted.saturating_sub(self.ready_count())
+    }
+
+    /// Records the log's growth; see [`Demand::observe`].
+    pub(crate) fn observe(&mut self, now_us: u64, consumed_bytes: u64) {
+        self.demand.observe(now_us, consumed_bytes);
+        self.return_at_us.take_if(|at_us| *at_us <= now_us);
+    }
+
+    pub(crate) fn checkpoint_ended(&mut self) {
+        self.demand.checkpoint_ended();
+    }
+
+    /// Whether the log has hardly grown for a while.
+    pub(crate) fn is_log_idle(&self) -> bool {
+        self.demand.is_idle()
+    }
+
+    /// Returns how many free log files the log's recent demand justifies.
+    pub(crate) fn in_demand(&self) -> usize {
+        self.demand.slots_to_keep(self.ready_target)
+    }
+
+    /// Returns when time alone may make a free log file surplus.
+    pub(crate) fn next_return_us(&self) -> Option<u64> {
+        let idle_us = self.demand.next_due_us().filter(|_| self.ready_count() > self.ready_target);
+        idle_us.into_iter().chain(self.return_at_us).min()
+    }
+
+    /// Whether more than `keep` log files are free, and the file system takes one back.
+    pub(crate) fn has_more_than(&self, keep: usize) -> bool {
+        self.ready_count() > keep && self.return_at_us.is_none()
+    }
+
+    pub(crate) fn is_returning(&self) -> bool {
+        self.returning.is_some()
+    }
+
+    /// Returns the number of log files that were returned since the engine was opened.
+    pub(crate) fn returned_count(&self) -> u64 {
+        self.returned_count
+    }
+
+    /// Starts to return the highest free log file to the file system, unless a return is in
+    /// progress.
+    pub(crate) fn begin_return(&mut self, disk: &mut dyn Disk) {
+        // A preallocation may still have to remove the previous tombstone of its slot.
+        let is_created = |slot| self.preallocation.as_ref().is_some_and(|it| it.slot == slot);
+        let is_unused = |slot: &u32| !self.zero_fill.is_using(*slot) && !is_created(*slot);
+        let highest = self.ready.iter().copied().rfind(is_unused);
+        let Some(slot) = highest.filter(|_| self.returning.is_none()) else { return };
+        self.returning = Some(Returning::begin(slot, self.file(slot), self.slot_bytes, disk));
+        self.zero_fill.remove(slot);
+        self.change(slot, |slot| *slot = Slot::free(None));
+    }
+
+    /// Handles the completion of a step of the return. Returns whether it has freed the file's
+    /// space.
+    pub(crate) fn complete_return(
+        &mut self,
+        now_us: u64,
+        result: io::Result<Done>,
+        disk: &mut dyn Disk,
+    ) -> Result<bool, Fault> {
+        let mut returning = self.returning.take().expect("a slot is being returned");
+        let progress = returning.complete(result, disk)?;
+        match progress {
+            Progress::Continuing => self.returning = Some(returning),
+            Progress::Refused => {
+                self.change(returning.slot, |slot| slot.file = Some(returning.file));
+                self.return_at_us = Some(now_us.saturating_add(RETRY_US));
+            }
+            Progress::Returned => {
+                self.tombstones.insert(returning.slot);
+                self.returned_count += 1;
+                self.retry_at_us = None;
+            }
+        }
+        Ok(progress == Progress::Returned)
     }
 
     /// Records whether the disk is too full to reserve space for the next checkpoint. That
@@ -422,17 +560,22 @@ impl SlotTable {
     }
 
     /// Starts preallocating a log file if too few are free. After the disk was full, it starts
-    /// earlier, so that a disk with new space does not count as nearly starved.
+    /// earlier, so that a disk with new space has no shortfall.
     pub(crate) fn replenish(&mut self, now_us: u64, is_disk_slow: bool, disk: &mut dyn Disk) {
         if self.can_postpone(is_disk_slow) {
             return;
         }
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
-        let wanted = self.ready_target * if self.retry_at_us.is_some() { 3 } else { 1 };
+        let wanted = self.ready_target + if self.has_failed() { 2 * self.margin } else { 0 };
         if self.preallocation.is_some() || is_early || self.ready_count() >= wanted {
             return;
         }
-        let slot = u32::try_from(self.slots.len()).expect("slots are numbered in 32 bits");
+        // On a copy-on-write file system, the log files need free space for their overwrites.
+        if disk.free_bytes().is_some_and(|free| free < FREE_BYTES_MIN + self.slot_bytes) {
+            self.retry_at_us = Some(now_us.saturating_add(RETRY_US));
+            return;
+        }
+        let slot = self.tombstones.first().copied().unwrap_or(self.end());
         self.preallocation = Some(Preallocation { slot, file: None, step: Step::Creating });
         let mode = OpenMode::CreateNew;
         self.submit(disk, Op::Open { path: slot_temporary_path(slot), mode });
@@ -454,6 +597,8 @@ impl SlotTable {
             {
                 self.proceed(preallocation, &Done::Nothing, is_disk_slow, disk);
             }
+            // The next start or the next return of this slot replaces the tombstone.
+            Err(error) if preallocation.step == Step::RemovingTombstone && is_full(&error) => {}
             Err(error) if preallocation.may_be_full() && is_full(&error) => {
                 self.retry_at_us = Some(now_us.saturating_add(RETRY_US));
                 preallocation.step = match preallocation.file {
@@ -492,18 +637,13 @@ impl SlotTable {
             Step::Syncing => Step::Renaming,
             Step::Renaming if !mutant::is(Mutant::SlotDirNotSynced) => Step::SyncingDir,
             Step::Renaming | Step::SyncingDir => {
-                let file = preallocation.file.expect("the first step opened the file");
-                assert!(preallocation.slot as usize == self.slots.len(), "slot numbers are dense");
-                self.ready.insert(preallocation.slot);
-                self.slots.push(Slot::free(file));
-                if disk.is_preallocated(file) {
-                    self.zero_fill.add_blank(preallocation.slot);
+                if !self.add(preallocation.slot, preallocation.open_file(), disk) {
+                    return;
                 }
-                self.retry_at_us = None;
-                return;
+                Step::RemovingTombstone
             }
             Step::Closing => Step::Removing,
-            Step::Removing => return,
+            Step::RemovingTombstone | Step::Removing => return,
         };
         preallocation.step = next;
         let op = match next {
@@ -515,6 +655,7 @@ impl SlotTable {
             | Step::Syncing
             | Step::Renaming
             | Step::SyncingDir
+            | Step::RemovingTombstone
             | Step::Closing
             | Step::Removing => preallocation.op(),
         };
@@ -524,6 +665,21 @@ impl SlotTable {
             self.submit(disk, op);
         }
         self.preallocation = Some(preallocation);
+    }
+
+    /// Adds a new log file, whose name is durable. Returns whether the slot has a tombstone.
+    fn add(&mut self, slot: u32, file: FileId, disk: &dyn Disk) -> bool {
+        let has_tombstone = self.tombstones.remove(&slot);
+        if !has_tombstone {
+            assert!(slot == self.end(), "slot numbers are dense");
+            self.slots.push(Slot::free(None));
+        }
+        self.change(slot, |slot| slot.file = Some(file));
+        if disk.is_preallocated(file) {
+            self.zero_fill.add_blank(slot);
+        }
+        self.retry_at_us = None;
+        has_tombstone
     }
 
     /// Whether preallocation waits for a faster disk, because a slot is free for every purpose.
@@ -542,12 +698,12 @@ impl SlotTable {
 }
 
 impl Slot {
-    fn free(file: FileId) -> Slot {
+    fn free(file: Option<FileId>) -> Slot {
         Slot { file, usage: Usage::Free, readers: 0, salt: 0, sealed: None }
     }
 
     fn is_ready(&self) -> bool {
-        self.usage == Usage::Free && self.readers == 0
+        self.usage == Usage::Free && self.readers == 0 && self.file.is_some()
     }
 }
 
@@ -571,6 +727,7 @@ impl Preallocation {
             Step::Renaming => "rename",
             Step::SyncingDir => "sync directory of",
             Step::Closing => "close",
+            Step::RemovingTombstone => "remove the tombstone of",
             Step::Removing => "remove",
         }
     }
@@ -584,6 +741,7 @@ impl Preallocation {
                 Op::Rename { from: slot_temporary_path(self.slot), to: slot_path(self.slot) }
             }
             Step::SyncingDir => Op::SyncDir { path: SLOT_DIR.to_owned() },
+            Step::RemovingTombstone => Op::Remove { path: tombstone_path(self.slot) },
             Step::Closing => Op::Close { file: self.open_file() },
             Step::Removing => Op::Remove { path: slot_temporary_path(self.slot) },
             Step::Creating | Step::Allocating | Step::Zeroing { .. } => {
@@ -595,8 +753,6 @@ impl Preallocation {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -625,6 +781,11 @@ mod tests {
             let is_pinned = self.pins.iter().any(|(taken, _)| *taken < left);
             !self.needs(slot) && !self.reads.contains(&slot) && !is_pinned
         }
+    }
+
+    fn table_of(count: u32, options: &Options) -> SlotTable {
+        let files = (0..count).map(|slot| (slot, FileId(slot))).collect();
+        SlotTable::new(&files, BTreeSet::new(), options)
     }
 
     /// Picks one of `slots`, using `number` modulo their count.
@@ -669,7 +830,7 @@ mod tests {
         ) {
             const COUNT: u32 = 6;
             let options = Options { slots_ready: 1, ..Options::default() };
-            let mut table = SlotTable::new((0..COUNT).map(FileId).collect(), &options);
+            let mut table = table_of(COUNT, &options);
             let mut model = Model::default();
             for (step, (what, number)) in (1..).zip(acts) {
                 let before: Vec<u32> = (0..COUNT).filter(|slot| model.needs(*slot)).collect();
@@ -693,7 +854,7 @@ mod tests {
     fn each_purpose_respects_its_reserve() {
         let options =
             Options { slots_ready: 2, slots_to_free: 2, slots_to_keep: 2, ..Options::default() };
-        let mut slots = SlotTable::new((0..14).map(FileId).collect(), &options);
+        let mut slots = table_of(14, &options);
         let mut left_by = |purpose| {
             while let Some(slot) = slots.ready_for(purpose) {
                 slots.take(slot, 1);

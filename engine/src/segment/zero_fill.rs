@@ -82,6 +82,11 @@ impl ZeroFill {
         self.in_flight == Some((slot, Step::Writing))
     }
 
+    /// Whether a write or a sync of `slot` is in flight.
+    pub(super) fn is_using(&self, slot: u32) -> bool {
+        self.in_flight.is_some_and(|(it, _)| it == slot)
+    }
+
     pub(super) fn record_frame(&mut self, bytes: usize) {
         self.frame_bytes_mean =
             (self.frame_bytes_mean * (MEAN_FRAMES - 1) + bytes as u64) / MEAN_FRAMES;

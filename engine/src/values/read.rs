@@ -301,7 +301,7 @@ impl ValueRequest {
 
     /// Whether the value is within an existing log file.
     fn is_inside(&self, slots: &SlotTable) -> bool {
-        (self.location.slot() as usize) < slots.count() && self.end() <= slots.slot_bytes()
+        slots.exists(self.location.slot()) && self.end() <= slots.slot_bytes()
     }
 
     /// Verifies that `bytes` start with the requested key and value, and returns the value.

@@ -188,7 +188,7 @@ impl Warming {
         let tail_bytes = self.tail.keys().filter_map(|slot| Some(self.cache.filled(*slot)?.end));
         let wanted_bytes = (self.slot_bytes + LIVE_BYTES_FACTOR * live_total).max(tail_bytes.sum());
         self.bytes_max = usable_bytes.min(wanted_bytes);
-        let numbers = (0..).take(slots.count());
+        let numbers = 0..slots.end();
         let mut candidates: Vec<Candidate> =
             numbers.filter_map(|slot| self.candidate(slots, slot, live_bytes(slot))).collect();
         candidates.sort_by_key(|it| {

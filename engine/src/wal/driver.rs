@@ -90,6 +90,10 @@ impl<D: Disk> Driver<D> {
         self.state.lock()
     }
 
+    pub(super) fn now_us(&self) -> u64 {
+        (self.clock)()
+    }
+
     pub(super) fn durable(&self) -> u64 {
         self.durable.load(Ordering::Acquire)
     }

@@ -26,6 +26,8 @@ pub(crate) struct SharedLog<D: Disk> {
     /// Held while a thread writes, reads or deletes a checkpoint.
     checkpoints: Mutex<()>,
     entry_bytes_max: usize,
+    /// See [`Options::checkpoint_bytes`].
+    checkpoint_bytes: u64,
 }
 
 /// A read that the engine has begun. Dropping it discards its result.
@@ -44,10 +46,12 @@ impl<D: Disk> SharedLog<D> {
         clock: Clock,
     ) -> SharedLog<D> {
         engine.expect_checkpoint(options.checkpoint_bytes);
+        engine.allow_returning_slots();
         SharedLog {
             commit: GroupCommit::after(engine.durable().0.index, &options.for_engine()),
             checkpoints: Mutex::new(()),
             entry_bytes_max: engine.entry_bytes_max(),
+            checkpoint_bytes: options.checkpoint_bytes,
             driver: Driver::new(engine, relay, clock),
         }
     }
@@ -144,8 +148,9 @@ impl<D: Disk> SharedLog<D> {
             return Ok(());
         }
         let (at, origin) = (Position { index, term: TERM }, CheckpointOrigin::Local);
-        // The deletion of an earlier checkpoint frees the space for this one.
-        self.await_removal(&mut state)?;
+        // Free log files and earlier checkpoints give up their space for this one.
+        state.engine.expect_checkpoint(self.checkpoint_bytes.max(body.len() as u64));
+        self.await_space(&mut state)?;
         state.checkpoint_end = None;
         state.engine.checkpoint_begin(at, origin, body.len() as u64, ValueSlots::default())?;
         let end = self.driver.run_until(&mut state, |state| {
@@ -162,9 +167,10 @@ impl<D: Disk> SharedLog<D> {
             }
             None
         })?;
+        state.engine.expect_checkpoint(self.checkpoint_bytes);
         match end {
             Ok(Event::CheckpointFailed { error, .. }) => Err(error.into()),
-            Ok(_) => self.await_removal(&mut state),
+            Ok(_) => self.await_space(&mut state),
             Err(error) => {
                 state.engine.checkpoint_abort(origin);
                 Err(error)
@@ -193,7 +199,7 @@ impl<D: Disk> SharedLog<D> {
         let _checkpoints = self.checkpoints.lock();
         let mut state = self.driver.lock();
         state.engine.drop_fallback();
-        self.await_removal(&mut state)
+        self.await_space(&mut state)
     }
 
     /// Syncs, and waits until the log has recorded that its last write is durable.
@@ -224,16 +230,20 @@ impl<D: Disk> SharedLog<D> {
         }
     }
 
-    /// Waits until superseded checkpoints are deleted, and the log files that they needed are free.
-    fn await_removal(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
+    /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
+    /// the next checkpoint has all the space that it can get.
+    fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
+        // Entries that wait for a free file need one that only a new segment releases.
         if state.engine.lacks_slots() {
             state.engine.ensure_open_segment();
         }
         self.driver.run_until(state, |state| {
-            // The engine frees the files of an empty log only while no write is in flight.
-            let engine = &state.engine;
-            let is_settled = !engine.lacks_slots() || engine.is_idle() || engine.is_stuck();
-            let is_done = is_settled && !state.engine.is_removing_checkpoint();
+            let engine = &mut state.engine;
+            let mut is_done = !engine.is_moving_space();
+            if is_done && engine.lacks_slots() && !engine.is_stuck() {
+                // The engine frees the files of an empty log only while no write is in flight.
+                is_done = engine.is_idle() && !engine.leave_full_segment(self.driver.now_us());
+            }
             state.missing_files().map(Err).or(is_done.then_some(Ok(())))
         })?
     }

@@ -17,7 +17,8 @@
 //! leaves the old header in front of new bytes. Such a segment is therefore never deferred.
 //!
 //! Invariants:
-//! - Only entries that the checkpoint contains are dropped, and the report says so.
+//! - Only entries that the checkpoint contains are dropped. The report says so, unless the segment
+//!   is missing from a directory that returns its free slots, where that is normal after a trim.
 //! - A single read never drops a segment.
 
 use super::{Recovery, Scanned};
@@ -71,7 +72,7 @@ impl Recovery<'_> {
 
     /// Rereads the header of every slot, and checks that none is that of log segment `number`.
     fn confirm_missing(&mut self, number: u64) -> Result<(), OpenError> {
-        for slot in 0..self.slots.count() {
+        for slot in self.slots.numbers() {
             if !self.read(slot, SEGMENT_HEADER_BYTES as u64).is_empty() {
                 return Err(self.unreadable(slot, 0));
             }

@@ -24,6 +24,8 @@
 //! - It never takes a slot that holds log after the older checkpoint.
 //! - It takes the lowest free slot. Of the lower blank slots, only one can have been in use: by a
 //!   value segment whose first write was in flight.
+//! - That order does not hold for a directory that returns slots, because a lower slot may have
+//!   been created again after the writer's choice. Every blank slot is then read completely.
 //!
 //! Except in the table's first row, this is the second read of the slot's start. There, a wrong
 //! first read is harmless, because the checkpoint's watermark covers the slot's content.
@@ -60,19 +62,20 @@ impl Recovery<'_> {
         let may_have_rolled = is_full_search || self.may_have_rolled(segments.back());
         let slot_bytes = self.input.slot_bytes;
         let mut blanks = 0;
-        for slot in 0..self.slots.count() {
+        for slot in self.slots.numbers() {
             let segment = segments.iter().find(|segment| segment.header.slot == slot);
             let shown = segment.and_then(|segment| segment.newest_seq);
             if newest.is_some_and(|of| of.slot == slot) || shown.is_some_and(|shown| shown < seq) {
                 continue;
             }
-            let start = self.starts[slot as usize];
+            let start = self.starts[&slot];
             blanks += u32::from(start == Start::Blank);
+            let may_be_next = blanks == 1 || self.input.has_returned;
             let is_deferred = segment.is_some_and(|segment| segment.deferred.is_some());
             let bytes = match start {
                 Start::Valid if self.input.held.contains(&slot) => continue,
                 Start::Valid if may_have_rolled && !is_deferred => self.second_frame_bytes(),
-                Start::Blank if is_full_search || (may_have_rolled && blanks == 1) => slot_bytes,
+                Start::Blank if is_full_search || (may_have_rolled && may_be_next) => slot_bytes,
                 Start::Blank if may_have_rolled && blanks == 2 => self.second_frame_bytes(),
                 Start::Valid | Start::Blank => {
                     START_BYTES + (slot_bytes / PROBE_DIVISOR).next_multiple_of(BLOCK_BYTES as u64)

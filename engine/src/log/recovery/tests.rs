@@ -23,8 +23,8 @@ const SECTOR_BYTES: usize = 512;
 struct Memory(Vec<Vec<u8>>);
 
 impl Slots for Memory {
-    fn count(&self) -> u32 {
-        u32::try_from(self.0.len()).unwrap()
+    fn numbers(&self) -> Vec<u32> {
+        (0..).take(self.0.len()).collect()
     }
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
@@ -81,6 +81,8 @@ fn input(held: &[u32], on_damage: OnDamage) -> RecoveryInput<'_> {
         slot_bytes: SLOT_BYTES as u64,
         checkpoints: &[],
         held,
+        closed_seq: 0,
+        has_returned: false,
         on_damage,
         marked_kind: Some(MARKED_KIND),
         defers_verification: false,

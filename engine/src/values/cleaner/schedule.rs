@@ -44,7 +44,7 @@ pub(crate) struct Cleaning {
     needs_search: bool,
     /// Bytes written to the log at the last search for files to collect.
     searched_at_bytes: u64,
-    /// When to search again for log files to collect while the disk is full.
+    /// When to search again for log files to collect, however little the log grows.
     search_due_us: u64,
 }
 
@@ -117,9 +117,8 @@ impl Cleaning {
     /// the total written to the log, and `is_starved` means that the disk is full.
     pub(crate) fn is_due(&mut self, now_us: u64, written_bytes: u64, is_starved: bool) -> bool {
         self.urgency = if is_starved { Urgency::Full } else { Urgency::Steady };
-        if is_starved && now_us >= self.search_due_us {
-            // On a full disk, also search for files to collect on a timer. Deletions can make files
-            // worth collecting while they add almost nothing to the log.
+        if now_us >= self.search_due_us {
+            // Deletions can make files worth collecting while they add almost nothing to the log.
             self.needs_search = true;
             self.search_due_us = now_us.saturating_add(RETRY_US);
         }

@@ -15,8 +15,8 @@ struct MisreadOnce<'a> {
 }
 
 impl Slots for MisreadOnce<'_> {
-    fn count(&self) -> u32 {
-        self.truth.count()
+    fn numbers(&self) -> Vec<u32> {
+        self.truth.numbers()
     }
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
@@ -41,8 +41,8 @@ struct Unsteady {
 }
 
 impl Slots for Unsteady {
-    fn count(&self) -> u32 {
-        self.slots.count()
+    fn numbers(&self) -> Vec<u32> {
+        self.slots.numbers()
     }
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {

@@ -1,0 +1,121 @@
+//! Finds, checks and opens the log files of a directory, and creates the first one.
+//!
+//! Invariant: every slot number up to the highest has a log file or a tombstone. If a crash has left
+//! both, the log file counts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::Opening;
+use super::slot_files::Files;
+use crate::buffer::AlignedBuf;
+use crate::disk::{FileId, Op, WriteBuf, WriteSync, is_full};
+use crate::error::OpenError;
+use crate::format::{CHECKPOINT_DIR, SLOT_DIR, slot_path, slot_temporary_path, tombstone_path};
+use crate::mutant::{self, Mutant};
+use crate::names::{SlotName, slot_number};
+use crate::types::Meta;
+
+impl Opening<'_> {
+    /// Opens and syncs every log file.
+    pub(super) fn slots(&mut self, meta: &Meta) -> Result<Files, OpenError> {
+        let mut numbers = BTreeSet::new();
+        for name in self.io.list(SLOT_DIR)? {
+            match slot_number(&name) {
+                Some((number, SlotName::Slot)) => drop(numbers.insert(number)),
+                Some((number, SlotName::Tombstone)) => drop(self.tombstones.insert(number)),
+                Some((number, SlotName::Temporary)) => {
+                    // A log file that still has its temporary name contains only zeros and was
+                    // never used, so it can be deleted.
+                    self.unfinished.push(slot_temporary_path(number));
+                }
+                None => self.report.unknown.push(format!("{SLOT_DIR}/{name}")),
+            }
+        }
+        let replaced = self.tombstones.extract_if(.., |slot| numbers.contains(slot));
+        self.unfinished.extend(replaced.map(tombstone_path));
+        self.report.slots = numbers.len();
+        // A log always has a file, so tombstones alone mean that one is missing.
+        let count = numbers.len().max(self.tombstones.len().min(1)) + self.tombstones.len();
+        let count = u32::try_from(count).unwrap_or(u32::MAX).max(meta.slots_min);
+        let is_missing = |slot: &u32| !numbers.contains(slot) && !self.tombstones.contains(slot);
+        if let Some(slot) = (0..count).find(is_missing) {
+            return Err(OpenError::SlotMissing { dir: self.dir.clone(), slot });
+        }
+        let files = self.open_slots(&numbers, meta.slot_bytes)?;
+        self.io.sync_dir(SLOT_DIR)?;
+        self.io.sync_dir(CHECKPOINT_DIR)?;
+        Ok(files)
+    }
+
+    /// Finishes the returns that a crash or a full disk has interrupted: truncates the tombstones,
+    /// and prepares a `META` whose format version allows them.
+    pub(super) fn clean_up_tombstones(&mut self, meta: &Meta) -> Result<(), OpenError> {
+        for slot in &self.tombstones {
+            let path = tombstone_path(*slot);
+            let (file, bytes) = self.io.open(&path)?;
+            if bytes > 0
+                && let Err(source) = self.io.run_raw(Op::Allocate { file, bytes: 0 })
+                && !is_full(&source)
+            {
+                return Err(self.io.failed("truncate", &path, source));
+            }
+            self.io.run("close", &path, Op::Close { file })?;
+        }
+        if !self.tombstones.is_empty() && !meta.may_have_tombstones() {
+            let next = self.next_meta.take().unwrap_or_else(|| meta.clone());
+            self.next_meta = Some(next.allowing_tombstones());
+        }
+        Ok(())
+    }
+
+    /// Creates the first log file of a new directory synchronously, so that the first write does
+    /// not wait for preallocation.
+    pub(super) fn make_first_slot(&mut self, meta: &Meta) -> Result<FileId, OpenError> {
+        let path = slot_temporary_path(0);
+        let file = self.io.create(&path)?;
+        let bytes = meta.slot_bytes;
+        self.fill_slot(file, bytes).map_err(|source| {
+            if is_full(&source) {
+                OpenError::NoSpace { dir: self.dir.clone(), bytes, source: Arc::new(source) }
+            } else {
+                self.io.failed("write", &path, source)
+            }
+        })?;
+        self.io.run("sync", &path, Op::Sync { file })?;
+        self.io.rename(&path, &slot_path(0))?;
+        self.io.sync_dir(SLOT_DIR)?;
+        self.report.slots = 1;
+        Ok(file)
+    }
+
+    fn open_slots(&mut self, numbers: &BTreeSet<u32>, expected: u64) -> Result<Files, OpenError> {
+        let mut files = Files::new();
+        for &slot in numbers {
+            let (file, found) = self.io.open(&slot_path(slot))?;
+            if found != expected {
+                return Err(OpenError::SlotLength { dir: self.dir.clone(), slot, found, expected });
+            }
+            files.insert(slot, file);
+        }
+        if mutant::is(Mutant::OpenWithoutSync) {
+            return Ok(files);
+        }
+        let syncs = files.values().map(|file| Op::Sync { file: *file }).collect();
+        for (slot, result) in numbers.iter().zip(self.io.run_all(syncs)) {
+            result.map_err(|source| self.io.failed("sync", &slot_path(*slot), source))?;
+        }
+        Ok(files)
+    }
+
+    fn fill_slot(&mut self, file: FileId, bytes: u64) -> std::io::Result<()> {
+        self.io.run_raw(Op::Allocate { file, bytes })?;
+        let piece = usize::try_from(bytes.min(1 << 20)).expect("at most 1 MiB");
+        let zeros = Arc::new(AlignedBuf::zeroed(piece));
+        let writes = (0..bytes).step_by(zeros.len()).map(|offset| {
+            let buf = WriteBuf::Owned(Arc::clone(&zeros));
+            Op::Write { file, offset, buf, sync: WriteSync::Deferred }
+        });
+        self.io.run_all(writes.collect()).into_iter().try_for_each(|result| result.map(|_| ()))
+    }
+}
