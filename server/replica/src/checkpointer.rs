@@ -6,6 +6,15 @@
 //!
 //! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`]. Members take such
 //! checkpoints in turn; see [`Rotation`].
+//!
+//! The engine reserves space only for the current state. If checkpoints fail for lack of space, each
+//! attempt gives up more than the one before:
+//!
+//! | Failures | Before the next attempt |
+//! |---|---|
+//! | 1 | The engine returns its free log files |
+//! | 2 | The checkpoint omits the changes that no run holds |
+//! | 3 | The older checkpoint is deleted, with the log that only it needs |
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
@@ -99,6 +108,10 @@ pub(crate) struct Checkpointer {
     limiter: Option<RateLimiter>,
     /// No checkpoint starts before this monotonic time.
     retry_at: Micros,
+    /// How many checkpoints have found the disk full since the last one succeeded.
+    space_failures: u32,
+    /// Whether the newest checkpoint has omitted changes that no run holds.
+    lacks_history: bool,
     /// Obsolete in-memory trees, left by replaced states and large deletes.
     /// They are freed in steps, so that a large drop does not stall the event loop.
     deferred: Vec<DeferredDrop>,
@@ -118,6 +131,8 @@ impl Checkpointer {
             is_last_requested: false,
             limiter: None,
             retry_at,
+            space_failures: 0,
+            lacks_history: false,
             deferred: Vec::new(),
         }
     }
@@ -228,7 +243,7 @@ impl Checkpointer {
             // Free all remaining compacted history before the checkpoint. Little is left, unless
             // the checkpoint is overdue.
             state.trim(u64::MAX);
-            state.view()
+            if self.omits_history() { state.view_without_history() } else { state.view() }
         };
         let (bytes, period_bytes) = (view.bytes_max(), self.period_bytes(cx.engine));
         let log_bytes = cx.engine.log_bytes_since_checkpoint();
@@ -279,10 +294,13 @@ impl Checkpointer {
         }
     }
 
-    /// Opens the checkpoint file once the log is durable up to the checkpoint's index.
+    /// Opens the checkpoint file once the log is durable up to the checkpoint's index, and the space
+    /// for the file is reserved.
     fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
         self.phase = match std::mem::take(&mut self.phase) {
-            Phase::Viewing(at, slots, bytes, encoder) if engine.durable().0.index >= at.index => {
+            Phase::Viewing(at, slots, bytes, encoder)
+                if engine.durable().0.index >= at.index && !engine.is_reserving() =>
+            {
                 let begun = engine.checkpoint_begin(at, CheckpointOrigin::Local, bytes, slots);
                 if let Err(error) = begun {
                     tracing::warn!(%error, "checkpoint postponed");
@@ -312,6 +330,27 @@ impl Checkpointer {
     /// Records that the checkpoint is durable.
     pub(crate) fn done(&mut self) {
         self.phase = Phase::Idle;
+        (self.lacks_history, self.space_failures) = (self.omits_history(), 0);
+    }
+
+    /// Whether the newest checkpoint has omitted changes for lack of space.
+    pub(crate) fn lacks_history(&self) -> bool {
+        self.lacks_history
+    }
+
+    fn omits_history(&self) -> bool {
+        self.space_failures >= 2
+    }
+
+    /// Records that the checkpoint has found the disk full; see the module's table.
+    pub(crate) fn lacked_space(&mut self, engine: &mut Engine<impl Disk>) {
+        // The log may not have been reset to a peer's snapshot yet.
+        let has_fallback = matches!(engine.checkpoints(), [newest, _, ..] if !newest.installed);
+        if self.omits_history() && has_fallback {
+            tracing::warn!("no disk space for a checkpoint: deleting the older checkpoint");
+            engine.drop_fallback();
+        }
+        self.space_failures = self.space_failures.saturating_add(1);
     }
 
     /// Records that the checkpoint failed, and starts the backoff.

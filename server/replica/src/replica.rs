@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 use engine::disk::Disk;
-use engine::{Engine, Event, Recovered, SpaceLevel};
+use engine::{Engine, Event, Recovered};
 use parking_lot::RwLock;
 use protocol::{DiskStatus, NodeStatus, Role, Stat};
 use raft::{LogIndex, Micros, Raft, Ready, RoleKind};
@@ -51,7 +51,7 @@ use crate::self_check::SelfCheck;
 use crate::sessions::Deadlines;
 use crate::shutdown::{Stop, StopRequest};
 use crate::snapshots::SnapshotTransfer;
-use crate::space::{DiskMonitor, cluster_space_level};
+use crate::space::{DiskMonitor, refuses_growth};
 use crate::staleness::StalenessBound;
 use crate::timing::Timing;
 use crate::timing_log::TimingLog;
@@ -389,7 +389,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("data_encrypted", u64::from(self.engine.meta().data_key.is_some()))])
             .chain([("import_marker", u64::from(has_marker))])
             .chain([("files_missing", u64::from(self.engine.health().is_missing_files))])
-            .chain([("out_of_space", u64::from(self.engine.space_level() != SpaceLevel::Plenty))])
+            .chain([("out_of_space", u64::from(!self.engine.has_space_to_grow()))])
             .chain([("application_keys", application_keys), ("feature_level", level.into())])
             .chain([("feature_level_max", self.levels.supported().into())])
             .chain(self.self_check.figures())
@@ -418,7 +418,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             data_bytes: self.state.read().data_bytes(),
-            refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty
+            refuses_data: refuses_growth(&self.raft, &self.engine)
                 || (self.memory.is_full() && self.raft.role() == RoleKind::Leader),
             lock_waiters: self.state.read().lock_waits() as u64,
             unpurged_keys: self.state.read().unpurged(),
@@ -485,8 +485,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Check::new(
                 "disk",
                 // A node whose files are missing grants no credit, which looks like a full disk.
-                cluster_space_level(&self.raft, &self.engine) == SpaceLevel::Plenty
-                    || self.engine.health().is_missing_files,
+                !refuses_growth(&self.raft, &self.engine) || self.engine.health().is_missing_files,
                 || {
                     "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
                 },

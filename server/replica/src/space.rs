@@ -10,6 +10,10 @@
 //! Full    the other commands too: TooManyRequests    no credit          a checkpoint
 //! ```
 //!
+//! A node that is short of space first returns its free slots, then drops its oldest history, and
+//! only then rejects growth. While garbage and history cover the shortage, `Low` therefore only
+//! slows the writes to the pace of the checkpoints.
+//!
 //! A follower does not know what an entry does before it is committed, so it signals low space
 //! through its credit. The leader treats a majority's low space like its own, because entries that
 //! a majority cannot store would block the entries that free space.
@@ -17,21 +21,21 @@
 //! A leader whose own disk is full transfers leadership if a majority of other voters has space.
 //!
 //! A slot is freed two checkpoints after its last value is deleted, and each checkpoint needs a
-//! newly applied entry. While clients cannot write, the leader therefore proposes an empty entry
-//! every second.
+//! newly applied entry. A node that is idle or short of space asks for entries without effect.
 
+use bytes::BytesMut;
 use engine::disk::{Disk, Health, Shortage};
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
-use raft::{LogIndex, Micros, NodeId, Raft};
-use state::State;
+use raft::{Lane, LogIndex, Micros, NodeId, Raft};
+use state::{CAPACITY_LEVEL, Command, Origin, SCALE_LEVEL, State, encode_command};
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
 use crate::context::Context;
 use crate::handover::Handover;
 use crate::input::Outbox;
-use crate::peer_message::SpaceNeed;
-use crate::timing::{CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, RETRY_AFTER_MS};
+use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
+use crate::timing::{CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, PROPOSAL_RETRY_US, RETRY_AFTER_MS};
 
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
@@ -52,36 +56,50 @@ pub(crate) const MISSING_FILES: &str = "files of this node's data directory were
 /// Watches the local disk, and reports its free space and its progress to the Raft core.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
-    /// Records when the size of the next checkpoint was last estimated. The value is the log growth
-    /// since the last checkpoint, counted in quarters of a log file.
-    sized_at: Option<u64>,
-    /// When that size is estimated again if space is low, however little the log grows.
+    /// Records when the size of the next checkpoint was last estimated: the index of the newest
+    /// checkpoint, and the log growth since then in quarters of a log file.
+    sized_at: Option<(u64, u64)>,
+    /// When that size is estimated again, however little the log grows.
     next_estimate: Micros,
+    /// Whether checkpoints would free space, as of the last estimate.
+    would_free: bool,
+    /// When this node may next ask for an entry.
+    next_request: Micros,
     /// The disk's progress counter at the last tick.
     progress: u64,
     handover: Handover,
 }
 
 impl DiskMonitor {
-    /// Requests a checkpoint if one is needed to free disk space. Also updates how many entry bytes
-    /// the leader may send to this node.
+    /// Requests a checkpoint if one is needed to free disk space, and the entry that it needs. Also
+    /// updates how many entry bytes the leader may send to this node.
     ///
-    /// Returns whether the leader should propose empty entries. Each checkpoint requires a newly
-    /// applied entry, and clients may be unable to write.
+    /// Returns whether the leader should propose empty entries, because clients may be unable to
+    /// write, and the followers of earlier releases do not ask for entries.
     pub(crate) fn check_space(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         applied: LogIndex,
         checkpointer: &mut Checkpointer,
     ) -> bool {
-        self.expect_checkpoint(cx.engine, &cx.state.read(), cx.now);
+        if cx.state.read().level() >= CAPACITY_LEVEL {
+            cx.engine.allow_returning_slots();
+        }
+        let is_short = cx.engine.is_short_of_slots();
+        if self.expect_checkpoint(cx) || is_short {
+            self.would_free = would_free(cx, applied);
+        }
+        cx.engine.expect_relief(if is_short { relief_bytes(cx) } else { 0 });
         let is_moved = applied.0 > newest_checkpoint(cx.engine);
-        let frees = would_free(cx, applied);
-        let is_urgent = frees || cx.engine.space_level() == SpaceLevel::Full;
+        let is_urgent = self.would_free || cx.engine.space_level() == SpaceLevel::Full;
         checkpointer.set_needs_space(is_moved && is_urgent);
-        let needs_entry = frees && !is_moved;
+        let needs_entry = self.would_free && !is_moved;
         cx.raft.set_credit(credit_bytes(cx.engine, needs_entry));
-        needs_entry || cluster_space_level(cx.raft, cx.engine) != SpaceLevel::Plenty
+        if needs_entry && cx.is_running() && cx.now >= self.next_request {
+            self.next_request = cx.now.plus(PROPOSAL_RETRY_US);
+            request_entry(cx);
+        }
+        cluster_space_level(cx.raft, cx.engine) != SpaceLevel::Plenty
     }
 
     /// Tells the Raft core whether the disk is making progress. A large append takes several disk
@@ -109,16 +127,19 @@ impl DiskMonitor {
         }
     }
 
-    /// Updates the engine's estimate of the next checkpoint's size, each time the log has grown by
-    /// a quarter of a log file. While space is low, it does so regularly, because deletes and
-    /// compactions shrink the state with little log.
-    fn expect_checkpoint<D: Disk>(&mut self, engine: &mut Engine<D>, state: &State, now: Micros) {
-        let part = engine.log_bytes_since_checkpoint() / (engine.meta().slot_bytes / 4);
-        let is_due = engine.space_level() != SpaceLevel::Plenty && now >= self.next_estimate;
-        if is_due || self.sized_at != Some(part) {
-            (self.sized_at, self.next_estimate) = (Some(part), now.plus(CHECK_INTERVAL_US));
-            engine.expect_checkpoint(state.view_bytes_estimate());
+    /// Updates the engine's estimate of the next checkpoint's size, after each checkpoint and each
+    /// quarter of a log file. While the engine wants space, it does so regularly, because deletes
+    /// shrink the state with little log. Returns whether it has updated the estimate.
+    fn expect_checkpoint(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> bool {
+        let quarters = cx.engine.log_bytes_since_checkpoint() / (cx.engine.meta().slot_bytes / 4);
+        let sized_at = Some((newest_checkpoint(cx.engine), quarters));
+        let is_polled = cx.engine.wants_space() || self.would_free;
+        let is_due = self.sized_at != sized_at || is_polled && cx.now >= self.next_estimate;
+        if is_due {
+            (self.sized_at, self.next_estimate) = (sized_at, cx.now.plus(CHECK_INTERVAL_US));
+            cx.engine.expect_checkpoint(cx.state.read().smallest_view_bytes());
         }
+        is_due
     }
 }
 
@@ -128,7 +149,13 @@ pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> O
 }
 
 fn accepts_data(engine: &Engine<impl Disk>) -> bool {
-    engine.space_level() == SpaceLevel::Plenty && !engine.health().is_missing_files
+    engine.has_space_to_grow() && !engine.health().is_missing_files
+}
+
+/// Whether this node or a majority lacks the disk space for new data, even without its history.
+pub(crate) fn refuses_growth(raft: &Raft, engine: &Engine<impl Disk>) -> bool {
+    // A smaller credit only says that a majority waits for a checkpoint.
+    !engine.has_space_to_grow() || raft.quorum_credit_bytes() == Some(CREDIT_LOW_BYTES)
 }
 
 /// Whether history may use disk space. Replicating new entries has priority.
@@ -167,7 +194,7 @@ pub(crate) fn space_rejection(
         return Some(protocol::Error::not_done(ErrorCode::Unavailable, MISSING_FILES));
     }
     let room = cluster_space_level(cx.raft, cx.engine);
-    if need == SpaceNeed::Needs && room != SpaceLevel::Plenty {
+    if need == SpaceNeed::Needs && refuses_growth(cx.raft, cx.engine) {
         return Some(protocol::Error::not_done(
             ErrorCode::ResourceExhausted,
             "no disk space for new data on the leader or on a majority of the nodes; free \
@@ -204,23 +231,72 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
     }
 }
 
-/// Whether it is worth taking checkpoints early to free log files. Free log files must be scarce,
-/// and two checkpoints must be able to free at least one. If the disk still has plenty of space,
-/// the checkpoints must also free at least as many bytes as they write.
+/// Returns how many bytes of log files this node must free by dropping its oldest history, beyond
+/// those that the next checkpoints free anyway.
+pub(crate) fn history_excess_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
+    let (shortfall, state) = (cx.engine.shortfall_bytes(), cx.state.read());
+    if shortfall == 0 {
+        return 0;
+    }
+    let is_needed = |slot| has_values(&state, slot) || state.feed().runs().keeps_slot(slot);
+    shortfall.saturating_sub(unneeded_bytes(cx.engine, &state, is_needed))
+}
+
+/// Returns how many bytes of log files this node can free without deleting current data. Only a
+/// leader can compact the window.
+fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
+    let (state, is_leader) = (cx.state.read(), cx.raft.is_leader_ready());
+    let is_needed =
+        |slot| if is_leader { state.live_bytes(slot) > 0 } else { has_values(&state, slot) };
+    unneeded_bytes(cx.engine, &state, is_needed)
+}
+
+/// Returns the size of the log files that two checkpoints would free if only `is_needed` kept any.
+fn unneeded_bytes(
+    engine: &Engine<impl Disk>,
+    state: &State,
+    is_needed: impl Fn(u32) -> bool,
+) -> u64 {
+    let live_bytes = |slot| u64::from(is_needed(slot)) * engine.meta().slot_bytes;
+    engine.freeable_bytes(state.applied_index(), &live_bytes)
+}
+
+/// Whether `slot` has values of the current state or of the window.
+fn has_values(state: &State, slot: u32) -> bool {
+    state.live_bytes(slot) + state.superseded_bytes(slot) > 0
+}
+
+/// Whether it is worth taking checkpoints early. The engine must want the space, and two
+/// checkpoints must be able to free at least one log file. Unless the disk is short of space, they
+/// must also free at least as many bytes as they write.
 fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bool {
-    if !cx.engine.is_short_of_slots() {
+    if !cx.engine.wants_space() {
         return false;
     }
-    let state = cx.state.read();
-    let has_room = cx.engine.space_level() == SpaceLevel::Plenty;
-    // The bytes that old revisions' values occupy in a log file. They count as 0 when space is low,
-    // because the leader then compacts all history and soon releases them.
-    let superseded_bytes = |slot| if has_room { state.superseded_bytes(slot) } else { 0 };
-    let live_bytes = |slot| state.live_bytes(slot) + superseded_bytes(slot);
-    let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes);
+    let (state, slot_bytes) = (cx.state.read(), cx.engine.meta().slot_bytes);
+    let live_bytes = |slot| {
+        let is_history = state.feed().runs().keeps_slot(slot);
+        if is_history { slot_bytes } else { state.live_bytes(slot) + state.superseded_bytes(slot) }
+    };
+    let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes) + cx.engine.excess_reserve_bytes();
     let newest = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
-    let is_worth_it = bytes >= newest.saturating_mul(2);
-    bytes >= cx.engine.meta().slot_bytes && (is_worth_it || !has_room)
+    let is_worth_it = bytes >= newest.min(state.smallest_view_bytes()).saturating_mul(2);
+    bytes >= slot_bytes && (is_worth_it || cx.engine.is_short_of_slots())
+}
+
+/// Adds an entry without effect to the log. A follower forwards a compaction of nothing, which the
+/// leaders of earlier releases accept too, and ignores the response.
+pub(crate) fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, SCALE_LEVEL) {
+        let (mut command, nothing) =
+            (BytesMut::new(), Command::Compact { revision: 1, by_leader: true });
+        encode_command(Origin::NONE, &nothing, &mut command);
+        let relay =
+            Forward::Command { room: SpaceNeed::Frees, wait_ms: 0, command: command.freeze() };
+        cx.out.send(leader, link, Lane::Urgent, PeerMessage::Relay { id: 0, relay });
+    } else {
+        cx.raft.propose_noop().ok();
+    }
 }
 
 /// The replication credit: how many entry bytes this node allows its leader to send.
@@ -231,6 +307,7 @@ fn credit_bytes(engine: &Engine<impl Disk>, needs_entry: bool) -> u32 {
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
         }
+        SpaceLevel::Low if engine.has_space_to_grow() => 2 * CREDIT_LOW_BYTES,
         SpaceLevel::Low => CREDIT_LOW_BYTES,
         SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,
         SpaceLevel::Full => 0,

@@ -80,6 +80,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 tracing::warn!(%error, "checkpoint failed");
                 self.counters.checkpoints_failed += 1;
                 self.checkpointer.failed(self.now);
+                if matches!(error, CheckpointError::NoSpace { .. }) {
+                    self.checkpointer.lacked_space(&mut self.engine);
+                }
             }
             Event::CheckpointBytes { id, result } => {
                 self.snapshots.handle_checkpoint_read(&mut context!(self), id, result);

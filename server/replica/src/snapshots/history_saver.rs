@@ -3,15 +3,13 @@
 //! A checkpoint needs an entry that the previous one does not cover. In an idle cluster, the node
 //! therefore asks for an entry without effect.
 
-use bytes::BytesMut;
 use engine::disk::Disk;
-use raft::{Lane, Micros};
-use state::{Command, Origin, SCALE_LEVEL, encode_command};
+use raft::Micros;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
 use crate::context::Context;
 use crate::input::Outbox;
-use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
+use crate::space::request_entry;
 use crate::timing::PROPOSAL_RETRY_US;
 
 /// A checkpoint stores the progress after at least this many log files of history.
@@ -66,7 +64,7 @@ impl HistorySaver {
             }
             HistorySaver::Ended { applied, ask_at } => {
                 let has_entry = cx.state.read().applied_index() > *applied;
-                if newest_checkpoint(cx.engine) > *applied {
+                if newest_checkpoint(cx.engine) > *applied && !checkpointer.lacks_history() {
                     *self = HistorySaver::Saved;
                 } else if has_entry {
                     checkpointer.expedite();
@@ -76,20 +74,5 @@ impl HistorySaver {
                 }
             }
         }
-    }
-}
-
-/// Adds an entry without effect to the log. A follower forwards a compaction of nothing, which the
-/// leaders of earlier releases accept too, and ignores the response.
-fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
-    if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, SCALE_LEVEL) {
-        let (mut command, nothing) =
-            (BytesMut::new(), Command::Compact { revision: 1, by_leader: true });
-        encode_command(Origin::NONE, &nothing, &mut command);
-        let relay =
-            Forward::Command { room: SpaceNeed::Frees, wait_ms: 0, command: command.freeze() };
-        cx.out.send(leader, link, Lane::Urgent, PeerMessage::Relay { id: 0, relay });
-    } else {
-        cx.raft.propose_noop().ok();
     }
 }

@@ -6,6 +6,7 @@ use mutant::Mutant;
 use super::State;
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, RevisionMeta};
+use crate::level::SCALE_LEVEL;
 use crate::lock::Lock;
 use crate::record_size;
 use crate::snapshot::records::{Counts, Framing, Header, HistoryBounds};
@@ -18,22 +19,39 @@ impl State {
     /// Requires: no key is [unpurged](State::unpurged), all compacted changes are
     /// [freed](State::untrimmed), and no entry is [partially applied](State::is_within_entry).
     pub fn view(&self) -> View {
+        self.view_from(self.feed().tail_from())
+    }
+
+    /// Like [`State::view`], but omits all changes, also those that no run holds. A node that
+    /// restarts from that checkpoint [lacks](State::missing_history) its window. Below
+    /// [`SCALE_LEVEL`], the format does not allow that, and nothing is omitted.
+    pub fn view_without_history(&self) -> View {
+        self.view_from(self.may_omit_history().then(|| self.store.revision + 1))
+    }
+
+    /// The format cannot express that the change of the first revision is missing.
+    fn may_omit_history(&self) -> bool {
+        self.level >= SCALE_LEVEL && self.store.revision > 1
+    }
+
+    /// Returns a view that omits the changes before the revision `held_from`.
+    fn view_from(&self, held_from: Option<u64>) -> View {
         assert!(!self.is_within_entry(), "a view cannot start within an entry");
         assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
         let State { store, consumers, metadata, sessions, locks, runs, .. } = self;
         let mut header = self.header(self.hash());
         let plain_bytes = self.plain_bytes(&header);
         header.state_bytes = plain_bytes + store.keys.located_bytes();
-        let history_bytes = self.omit_written(&mut header).unwrap_or(self.history_bytes_max());
+        let history_bytes = held_from.and_then(|revision| self.omit_before(revision, &mut header));
+        let history_bytes = history_bytes.unwrap_or(self.history_bytes_max());
         let bytes_max = self.checkpoint_bytes_max(&header, plain_bytes + history_bytes);
         let tables = Tables { store, consumers, metadata, sessions, locks, runs };
         View::new(header, bytes_max, self.hash_items(), tables)
     }
 
-    /// Changes `header` so that the checkpoint omits the revisions that runs hold, and returns an
-    /// upper bound on the size of the other changes. Returns `None` if runs hold no revision.
-    fn omit_written(&self, header: &mut Header) -> Option<u64> {
-        let held_from = self.feed().tail_from()?;
+    /// Changes `header` so that the checkpoint omits the revisions before `held_from`, and returns
+    /// an upper bound on the size of the other changes. Returns `None` without a history.
+    fn omit_before(&self, held_from: u64, header: &mut Header) -> Option<u64> {
         let changes = self.store.history.as_ref()?.changes();
         header.history_bounds.as_mut()?.held_from = held_from;
         (header.counts.changes, header.located_bytes) = (0, header.keys_located_bytes);
@@ -93,11 +111,20 @@ impl State {
 
     /// Returns an upper bound on the size of a checkpoint taken now. The bound is exact if the
     /// state keeps no history. Scans the sessions, locks and change feed consumers, but not the
-    /// keys or the history. It includes the whole window, because a full disk stops the runs.
+    /// keys or the history. It includes the whole window, although runs may hold most of it.
     pub fn view_bytes_estimate(&self) -> u64 {
+        self.estimate_with(self.history_bytes_max())
+    }
+
+    /// Like [`State::view_bytes_estimate`], for [`State::view_without_history`].
+    pub fn smallest_view_bytes(&self) -> u64 {
+        self.estimate_with(if self.may_omit_history() { 0 } else { self.history_bytes_max() })
+    }
+
+    fn estimate_with(&self, history_bytes: u64) -> u64 {
         // The hash does not affect the size, and computing it would visit the unpurged keys.
         let header = self.header(0);
-        self.checkpoint_bytes_max(&header, self.plain_bytes(&header) + self.history_bytes_max())
+        self.checkpoint_bytes_max(&header, self.plain_bytes(&header) + history_bytes)
     }
 
     fn history_bytes_max(&self) -> u64 {
