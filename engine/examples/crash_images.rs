@@ -88,6 +88,11 @@ fn print(counters: &Counters, begun: Instant) {
         "  {slots_cleaned} slots emptied by the cleaner in {scenarios_cleaned} scenarios, \
          {cleaned_reused} of them reused; {values_reused} value segments replaced"
     );
+    let Counters { slots_returned, slots_recreated, while_returning, .. } = counters;
+    println!(
+        "  {slots_returned} slots returned, {slots_recreated} of them created again; \
+         {while_returning} images during a return"
+    );
 }
 
 fn replay_one(which: &str) -> ExitCode {

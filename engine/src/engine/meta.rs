@@ -105,8 +105,10 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
+    /// A shutdown that has given up waiting for a checkpoint has no time for the record either.
     fn must_record_end(&self) -> bool {
         self.meta_updates.is_closing
+            && self.writers.iter().all(Option::is_none)
             && self.meta_updates.retry_at_us.is_none()
             && self.meta.closed_seq < self.log.data_seq()
     }

@@ -222,12 +222,14 @@ fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
     let (mut world, _, _) = with_two_checkpoints();
     let at = world.oracle.certain().last();
     let files = world.disk.files();
-    world.disk.fail_after(OpKind::Allocate, 1, ErrorKind::StorageFull);
-    let error = world.checkpoint(at, LOCAL, 200_000).unwrap_err();
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
+    let error = world.checkpoint(at, LOCAL, 900_000).unwrap_err();
     assert!(matches!(error, CheckpointError::NoSpace { .. }), "{error}");
     world.turn_until("space for the next checkpoint", |world| world.disk.in_flight() == 0);
     assert_eq!(world.disk.files(), files);
-    world.checkpoint(at, LOCAL, 200_000).unwrap();
+    // The checkpoint needs no space beyond what it writes.
+    world.disk.set_capacity(Some(world.disk.used_bytes() + 950_000));
+    world.checkpoint(at, LOCAL, 900_000).unwrap();
 }
 
 /// A failed sync may drop the dirty pages, so it halts the engine even if the cause is a full disk.
@@ -254,6 +256,10 @@ fn error_at_any_step_never_makes_checkpoint_durable() {
             for (error, halts) in [(ErrorKind::StorageFull, on_full), (ErrorKind::Other, on_other)]
             {
                 let what = format!("{origin:?}: {error:?} at {kind:?} {skip}");
+                if (origin, kind, skip, halts) == (LOCAL, OpKind::Allocate, 0, false) {
+                    // A local checkpoint does not need its announced size.
+                    continue;
+                }
                 let mut world = World::opened(40);
                 world.append_entries(1, 3, 100);
                 world.settle();

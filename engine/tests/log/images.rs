@@ -66,6 +66,14 @@ fn crash_images_with_cleaner_keep_all_checkpoint_values() {
     assert!(counters.values_reused > counters.scenarios / 2, "{counters:?}");
 }
 
+/// Runs the scenarios that return log files, with one image of every crash point.
+#[test]
+fn crash_images_while_files_are_returned_keep_acknowledged_writes() {
+    let returning = (6_000..).filter(|scenario| scenario % 13 < 9 && scenario % 4 >= 2);
+    let counters = try_fallbacks(returning, images() / 2);
+    assert!(counters.while_returning > 20 && counters.slots_recreated > 2, "{counters:?}");
+}
+
 /// Regression: after garbage collection had reused a slot, one lost checkpoint prevented the start.
 #[test]
 fn crash_images_with_cleaner_open_without_either_checkpoint() {

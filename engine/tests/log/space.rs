@@ -192,8 +192,6 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     world.open_and_check("with free space again");
 }
 
-/// Returns how many bytes checkpointing at index `at` would free. Assumes that only the log files
-/// (slots) in `live` hold live values.
 /// Regression: only a lack of slots made the engine notice new space, so it was short of slots
 /// again before that, and the server discarded its history.
 #[test]
@@ -203,18 +201,22 @@ fn enlarged_disk_is_not_short_of_slots() {
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
     full(&world);
     fill(&mut world);
+    // The checkpoints free one file, which restores the target but not the margin.
+    world.slots = freeable(&mut world).split_off(1);
     for _ in 0..2 {
         world.append_entries(1, 1, 100);
         world.turn_until("durable", |world| world.oracle.is_settled());
         checkpoint(&mut world).unwrap();
     }
     world.turn_until("space", |world| world.engine().space_level() == SpaceLevel::Plenty);
-    assert!(world.engine().is_short_of_slots());
+    assert_eq!(world.engine().shortfall_bytes(), SLOT_BYTES);
     world.disk.set_capacity(None);
     world.disk.advance(world.disk.now_us() + 10_000_000);
     world.turn_until("a new slot", |world| !world.engine().is_short_of_slots());
 }
 
+/// Returns how many bytes checkpointing at index `at` would free. Assumes that only the log files
+/// (slots) in `live` hold live values.
 fn freeable_bytes(world: &mut World, at: u64, live: &[u32]) -> u64 {
     let live_bytes = |slot| if live.contains(&slot) { SLOT_BYTES } else { 0 };
     world.engine().freeable_bytes(at, &live_bytes)

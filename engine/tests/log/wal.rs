@@ -21,7 +21,7 @@ fn small(backend: Backend) -> Options {
 }
 
 /// Runs `test` with an empty directory on each backend.
-fn on_backends(test: impl Fn(&Path, Options)) {
+pub(crate) fn on_backends(test: impl Fn(&Path, Options)) {
     let _deadline = kit::wait::Deadline::start();
     test(kit::scratch::dir().path(), small(Backend::Syscall));
     if kit::require(kit::Capability::IoUring) {

@@ -94,7 +94,11 @@ impl Fixture {
     }
 
     fn open(options: &Options, relay: Option<Arc<Relay>>) -> Fixture {
-        let (deadline, device) = (Deadline::start(), SimDisk::new(1, SimFaults::none()));
+        Fixture::open_on(SimDisk::new(1, SimFaults::none()), options, relay)
+    }
+
+    fn open_on(device: SimDisk, options: &Options, relay: Option<Arc<Relay>>) -> Fixture {
+        let deadline = Deadline::start();
         let (is_missing, clock) = (Arc::<AtomicBool>::default(), device.clone());
         let disk = MovableDisk { disk: device.handle(), is_missing: Arc::clone(&is_missing) };
         let opened = crate::open(disk, Path::new("data"), options.for_engine(), IDENTITY).unwrap();
@@ -266,6 +270,22 @@ fn full_disk_has_room_only_for_a_checkpoint_of_the_expected_size() {
     fixture.log.checkpoint(1, &vec![1; 256 << 10]).unwrap();
     assert!(matches!(fixture.log.checkpoint(2, &vec![2; 1 << 20]), Err(Error::Full)));
     assert_eq!(fixture.log.last_checkpoint().unwrap().unwrap().index, 1);
+}
+
+/// Regression: a log that could not create three free files refused entries, although its open file
+/// was empty.
+#[test]
+fn log_works_on_a_disk_with_space_for_three_files() {
+    let device = SimDisk::new(1, SimFaults::none());
+    device.set_capacity(Some(7 << 19));
+    let fixture = Fixture::open_on(device, &small(), None);
+    for _ in 0..5 {
+        let log = &fixture.log;
+        let append = |_: &usize| log.append(&[[7; 50_000]]).and_then(|_| log.sync()).is_ok();
+        assert!((10..21).contains(&(0..100).take_while(append).count()));
+        log.checkpoint(log.last_index(), b"state").unwrap();
+        log.trim().unwrap();
+    }
 }
 
 #[test]

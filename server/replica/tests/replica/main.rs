@@ -1,5 +1,6 @@
 //! Tests of the replica's event loop. This file covers replies during leader changes and shutdown.
 
+mod capacity;
 mod catch_up;
 mod checkpoints;
 mod cluster;

@@ -1,0 +1,117 @@
+//! Disk space as one pool: log files go back to the file system, and the checkpoint reserve covers
+//! only the current state.
+
+use bytes::Bytes;
+use protocol::{ErrorCode, Operation};
+use replica::Answer;
+use state::{Command, encode_operations};
+
+use crate::cluster::Cluster;
+use crate::space::{check_count, delete, fill, put};
+
+const MIB: u64 = 1 << 20;
+
+fn with_disks(mebibytes: u64) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.advance(100);
+    (1..=3).for_each(|id| cluster.disk(id).set_capacity(Some(mebibytes * MIB)));
+    (cluster, leader)
+}
+
+/// Returns a key of 200 bytes, which no checkpoint can compress.
+fn random_key(number: u64) -> Bytes {
+    let mut word = number;
+    let mut next = |_| {
+        word = word.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
+        word.to_le_bytes()
+    };
+    [b'r'].into_iter().chain((0..25).flat_map(&mut next)).collect()
+}
+
+/// Puts batches of 200 keys until the disks are full. Returns the number of keys.
+fn fill_with_random_keys(cluster: &mut Cluster, leader: u64) -> u64 {
+    let mut count = 0;
+    for _ in 0..3_000 {
+        let put = |number| Operation::put(random_key(number), "");
+        let operations = encode_operations(&(count..count + 200).map(put).collect::<Vec<_>>());
+        match cluster.execute(leader, &Command::Transaction { operations }) {
+            Answer::Error(error) if error.code == ErrorCode::ResourceExhausted => return count,
+            Answer::Error(error) => assert_eq!(error.code, ErrorCode::TooManyRequests, "{error}"),
+            _answer => count += 200,
+        }
+    }
+    panic!(
+        "neither accepted nor refused: {count} keys, {:?}",
+        cluster.node(leader).engine().status()
+    );
+}
+
+fn delete_all(cluster: &mut Cluster, leader: u64) {
+    cluster.run_until(|cluster| {
+        let command = Command::DeleteRange { start: "a".into(), end: None };
+        let request = cluster.propose_freeing(leader, &command);
+        matches!(cluster.answer(leader, request), Answer::Outcome(_)).then_some(())
+    });
+    check_count(cluster, 0);
+}
+
+fn compact_all(cluster: &mut Cluster, leader: u64) {
+    let revision = cluster.read(leader, state::State::revision) + 1;
+    let request = cluster.propose_freeing(leader, &Command::Compact { revision, by_leader: true });
+    cluster.answer(leader, request);
+}
+
+/// Regression: the log files of deleted values could not enlarge the checkpoint reserve, so a node
+/// that had been full rejected small keys while almost empty.
+#[test]
+fn space_of_large_values_serves_small_keys() {
+    let (mut new, leader) = with_disks(16);
+    let expected = fill_with_random_keys(&mut new, leader);
+
+    let (mut cluster, leader) = with_disks(16);
+    let count = fill(&mut cluster, leader, 0);
+    delete(&mut cluster, leader, (0..count).collect());
+    cluster.advance_seconds(5);
+    let accepted = fill_with_random_keys(&mut cluster, leader);
+    assert!(accepted * 10 >= expected * 9, "{accepted} of {expected} keys");
+
+    // These checkpoints are as large as their bound, and must still fit.
+    delete_all(&mut cluster, leader);
+    cluster.advance_seconds(5);
+    assert!(fill(&mut cluster, leader, 0) * 10 >= count * 9);
+}
+
+/// Regression: no timer started the checkpoints that free log files, and no file was ever deleted.
+#[test]
+fn idle_nodes_shrink_to_the_size_of_new_ones_and_then_rest() {
+    let (mut cluster, leader) = with_disks(1_000);
+    let new_bytes = cluster.disk(leader).used_bytes();
+    (0..600).for_each(|number| assert!(put(&mut cluster, leader, number)));
+    // Garbage collection must move the values that remain in every log file.
+    delete(&mut cluster, leader, (0..600).filter(|number| number % 50 != 0).collect());
+    compact_all(&mut cluster, leader);
+    cluster.advance_seconds(60);
+    for id in 1..=3 {
+        let (bytes, status) = (cluster.disk(id).used_bytes(), cluster.node(id).engine().status());
+        assert!(bytes * 2 <= new_bytes * 3, "node {id}: {bytes} of {new_bytes} bytes: {status:?}");
+    }
+    let last = cluster.node(leader).raft().last_index();
+    cluster.advance_seconds(30);
+    assert_eq!(cluster.node(leader).raft().last_index(), last);
+    (1..=3).for_each(|id| cluster.restart(id));
+    check_count(&mut cluster, 12);
+}
+
+/// Regression: the reserve counted every change of the window, three times.
+#[test]
+fn overwrites_reserve_no_checkpoint_space() {
+    let (mut cluster, leader) = with_disks(1_000);
+    for _ in 0..100 {
+        let put = |number| Operation::put(format!("key-{number}"), "value");
+        let operations = encode_operations(&(0..200).map(put).collect::<Vec<_>>());
+        cluster.execute(leader, &Command::Transaction { operations });
+    }
+    cluster.advance(100);
+    let spare_bytes = cluster.node(leader).engine().status().spare_bytes;
+    assert!((1..MIB / 4).contains(&spare_bytes), "{spare_bytes}");
+}
