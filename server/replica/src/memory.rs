@@ -6,7 +6,7 @@
 //! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
 //! | The state exceeds its maximum | The leader compacts history |
 //! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
-//! | The state without its history exceeds that maximum | The leader rejects new data |
+//! | The state without its history exceeds that maximum | The leader rejects [growth](crate::quotas) |
 //!
 //! Unless the limit is strict, the last three responses also require that the system is short, or
 //! that the purge would make it so.
@@ -15,14 +15,11 @@
 //! freed memory for a while, so the resident size would reject writes long after a delete.
 
 use engine::disk::Disk;
-use protocol::ErrorCode;
 use raft::Micros;
-use state::mutant::{self, Mutant};
 use state::{MemoryUsage, State};
 
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
-use crate::peer_message::SpaceNeed;
 use crate::timing::POLL_INTERVAL_US;
 
 /// Memory that nothing accounts for: code, stacks, peer queues and the garbage collector's batch.
@@ -35,6 +32,10 @@ const COPY_DIVISOR: u64 = 4;
 const CLIENT_BURST_BYTES: u64 = 64 << 20;
 /// The state may not use this fraction (1/N) of the memory limit.
 const RESERVE_DIVISOR: u64 = 8;
+/// Sessions, leases and locks may exceed the state's maximum by this fraction (1/N) of it, up to a
+/// quarter of the smallest reserve.
+const HEADROOM_DIVISOR: u64 = 32;
+const HEADROOM_BYTES_MAX: u64 = OVERHEAD_BYTES / 4;
 /// The memory of a purged key's change and tombstone. The allocator may not reuse the key's own
 /// memory for them.
 const PURGED_KEY_BYTES: u64 = 256;
@@ -142,17 +143,20 @@ impl MemoryBudget {
         self.is_full
     }
 
-    /// Returns the error for a command that adds data, if there is no memory for it.
-    pub(crate) fn rejection(&self, need: SpaceNeed) -> Option<protocol::Error> {
-        (self.is_full && need == SpaceNeed::Needs && !mutant::is(Mutant::MemoryLimitIgnored)).then(|| {
-            let message = format!(
-                "no memory for new data on the leader: keys, sessions and locks use {} MiB of its \
-                 {} MiB; delete keys, or raise --memory-max or the memory limit",
-                (self.state.keys + self.state.other) >> 20,
-                self.limits.limit_bytes >> 20,
-            );
-            protocol::Error::not_done(ErrorCode::ResourceExhausted, message)
-        })
+    /// Returns how much memory sessions, leases and locks may take while the node is full.
+    pub(crate) fn headroom_bytes(&self) -> u64 {
+        (self.limits.state_bytes_max() / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX)
+    }
+
+    /// Returns the reason for which a leader that is full rejects new data.
+    pub(crate) fn describe_shortage(&self) -> String {
+        format!(
+            "no memory for new data on the leader: keys, sessions and locks use {}, and may use {} \
+             of the memory limit of {}; delete keys, or raise --memory-max or the memory limit",
+            size(self.state.keys + self.state.other),
+            size(self.limits.state_bytes_max()),
+            size(self.limits.limit_bytes),
+        )
     }
 
     /// Returns how many of the `retained` changes may stay, if the state exceeds its maximum. The
@@ -189,8 +193,10 @@ impl MemoryBudget {
     }
 
     /// Returns the budget and its uses as named statistics.
-    pub(crate) fn figures(&self) -> [(&'static str, u64); 7] {
+    pub(crate) fn figures(&self) -> [(&'static str, u64); 9] {
         [
+            ("out_of_memory", u64::from(self.is_full)),
+            ("state_bytes_max", self.limits.state_bytes_max()),
             ("memory_budget_bytes", self.limits.budget_bytes),
             ("memory_keys_bytes", self.state.keys),
             ("memory_history_bytes", self.state.history),
@@ -224,6 +230,14 @@ impl MemoryBudget {
         let clients = self.client_bytes.max(CLIENT_BURST_BYTES * u64::from(self.limits.is_strict));
         let used = OVERHEAD_BYTES + state + self.log_bytes + clients;
         self.limits.budget_bytes.saturating_sub(used).min(self.affordable_cache_bytes)
+    }
+}
+
+/// Formats a size for an error message.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        ..10 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        mib => format!("{mib} MiB"),
     }
 }
 
@@ -266,7 +280,7 @@ mod tests {
         assert_eq!(budget(796, 100).changes_max(1 << 20), None);
         let short = budget(796, 200);
         assert_eq!(short.changes_max(1 << 20), Some((1 << 20) / 8 * 3));
-        assert!(short.rejection(SpaceNeed::Needs).is_none());
+        assert!(!short.is_full());
         assert_eq!(budget(897, 1).changes_max(1_000), Some(0));
     }
 
@@ -307,13 +321,16 @@ mod tests {
     }
 
     #[test]
-    fn full_node_rejects_only_new_data_until_enough_is_deleted() {
+    fn node_stays_full_until_enough_is_deleted() {
         let mut budget = budget(897, 0);
-        assert!(budget.rejection(SpaceNeed::Frees).is_none());
-        let codes = [896, 880].map(|mib| {
+        let reason = budget.describe_shortage();
+        assert!(
+            reason.contains("use 897 MiB, and may use 896 MiB of the memory limit of 1024 MiB")
+        );
+        let are_full = [896, 880].map(|mib| {
             budget.set_state(MemoryUsage { keys: mib * MIB, ..MemoryUsage::default() });
-            budget.rejection(SpaceNeed::Needs).map(|error| error.code)
+            budget.is_full()
         });
-        assert_eq!(codes, [Some(ErrorCode::ResourceExhausted), None]);
+        assert_eq!(are_full, [true, false]);
     }
 }

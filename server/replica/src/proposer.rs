@@ -20,7 +20,7 @@ use crate::clock::TurnClock;
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
 use crate::latency::StageTimes;
-use crate::peer_message::{ForwardReply, SpaceNeed};
+use crate::peer_message::ForwardReply;
 use crate::scheduler::Placed;
 use crate::space::space_rejection;
 use crate::timing::PROPOSAL_RETRY_US;
@@ -68,13 +68,13 @@ impl Proposer {
 
     /// Decides whether to accept a command of `bytes` bytes. Returns the error for the client, or
     /// `None` if the command is accepted. `check_level` checks that the cluster's feature level
-    /// allows the command.
+    /// allows the command, and `check_growth` that the state has room for it.
     pub(crate) fn rejection(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,
         bytes: usize,
-        need: SpaceNeed,
         check_level: impl FnOnce() -> Option<protocol::Error>,
+        check_growth: impl FnOnce(bool) -> Option<protocol::Error>,
     ) -> Option<protocol::Error> {
         if !cx.is_running() {
             return Some(shutting_down(Certainty::NotDone));
@@ -82,7 +82,8 @@ impl Proposer {
         if cx.raft.role() != RoleKind::Leader {
             return Some(cx.not_leader());
         }
-        check_level().or_else(|| space_rejection(cx, self.pending_bytes + bytes as u64, need))
+        check_level()
+            .or_else(|| space_rejection(cx, self.pending_bytes + bytes as u64, check_growth))
     }
 
     /// Rejects an append for which this leader has no safe position yet. `is_new_leader` says that
@@ -289,9 +290,9 @@ mod tests {
     fn admitted_commands_reserve_space_until_the_engine_has_them() {
         let (mut node, mut proposer) = (Fixture::leader(), with_two_commands());
         let bytes = usize::try_from(node.engine.appendable_bytes()).unwrap();
-        assert!(proposer.rejection(&node.cx(), bytes, SpaceNeed::Needs, || None).is_some());
+        assert!(proposer.rejection(&node.cx(), bytes, || None, |_| None).is_some());
         proposer.clear_pending_bytes();
-        assert!(proposer.rejection(&node.cx(), bytes, SpaceNeed::Needs, || None).is_none());
+        assert!(proposer.rejection(&node.cx(), bytes, || None, |_| None).is_none());
     }
 
     #[test]

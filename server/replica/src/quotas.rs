@@ -18,8 +18,10 @@
 //! leader then checks only what it would execute on the applied state. If that fits, and no
 //! unapplied command can change that course, the write is admitted unchanged and gets its ordinary
 //! result. If an unapplied command can, the write gets the retryable error.
+//!
+//! Full memory and a low disk act as a quota on all keys; see [`capacity`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use engine::disk::Disk;
 use protocol::{Error, ErrorCode, Quota, QuotaScope, QuotaStatus};
@@ -29,12 +31,14 @@ use state::{
     Amount, Command, QuotaCharge, QuotaCharges, QuotaEstimate, QuotaUse, State, UnappliedWrites,
 };
 
+pub(crate) use self::capacity::CapacityGuard;
+use self::ledger::{Fit, Ledger, UNPROPOSED, Usage, fits};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::timing::RETRY_AFTER_MS;
 
-/// The index of a reservation whose entry has not been proposed yet.
-const UNPROPOSED: LogIndex = LogIndex(u64::MAX);
+mod capacity;
+mod ledger;
 
 /// How long the leader keeps recording the keys of all commands after a write has needed them.
 const TRACKING_US: u64 = 10_000_000;
@@ -74,29 +78,6 @@ struct Known {
     unchecked_upto: LogIndex,
     /// The number of writes that this node has rejected with the quota error.
     rejections: u64,
-}
-
-/// The unapplied writes under one quota.
-#[derive(Default)]
-struct Ledger {
-    /// One reservation for each turn, oldest first.
-    reservations: VecDeque<Reservation>,
-    /// The sums over the reservations.
-    growth: Amount,
-    size: Amount,
-    swaps: usize,
-}
-
-struct Reservation {
-    /// An entry at or after those of the writes.
-    index: LogIndex,
-    growth: Amount,
-    size: Amount,
-    /// The number of swaps: writes that fit only because they also free space. Until a swap is
-    /// applied, a write of an existing key may create that key again.
-    swaps: usize,
-    /// [`QuotaUse::freed`] when the first of the writes was admitted.
-    freed: Amount,
 }
 
 /// Why a write is not admitted, with the position of the quota.
@@ -298,33 +279,22 @@ impl QuotaGuard {
         if !self.known.get(&quota.id).is_some_and(is_checked) {
             return Err(undecided);
         }
-        let (ledger, limit) = (self.ledgers.get(&quota.id), quota.limit());
-        let growth =
-            if ledger.is_some_and(|it| it.swaps > 0) { charge.size } else { charge.growth };
+        let empty = Ledger::default();
+        let (ledger, limit) = (self.ledgers.get(&quota.id).unwrap_or(&empty), quota.limit());
         if quota.is_counting {
+            let growth = ledger.growth_of(charge);
             // Only the absence of growth is certain to fit.
             let is_free = |growth: i64, limit: i64| growth == 0 || limit == i64::MAX;
             let is_free = is_free(growth.keys, limit.keys) && is_free(growth.bytes, limit.bytes);
             return if is_free { Ok(false) } else { Err(undecided) };
         }
-        let bound = quota.used + ledger.map_or(Amount::ZERO, |ledger| ledger.excess(quota.freed));
-        if fits(growth, bound, limit) {
-            return Ok(false);
-        }
-        let net = net_growth();
-        if !fits(net, quota.used, limit) {
-            let may_fit = state.has_unpurged_usage(quota);
-            return Err(if may_fit { undecided } else { Refusal::Exceeds(charge.quota, net) });
-        }
-        // A swap may leave a usage above its limit, but never above its applied value.
-        let (after, max) = (bound + net, limit.max(quota.used));
-        let is_safe = |growth: i64, after: i64, max: i64| growth == 0 || after <= max;
-        if is_safe(growth.keys, after.keys, max.keys)
-            && is_safe(growth.bytes, after.bytes, max.bytes)
+        match ledger.fit(Usage { used: quota.used, limit, freed: quota.freed }, charge, net_growth)
         {
-            Ok(!fits(charge.growth, bound, limit))
-        } else {
-            Err(undecided)
+            Fit::Fits { is_swap } => Ok(is_swap),
+            Fit::Exceeds(net) if !state.has_unpurged_usage(quota) => {
+                Err(Refusal::Exceeds(charge.quota, net))
+            }
+            Fit::Exceeds(_) | Fit::Undecided => Err(undecided),
         }
     }
 }
@@ -346,57 +316,6 @@ impl Tracker {
             }
         }
     }
-}
-
-impl Ledger {
-    /// Returns the most that the unapplied writes can add to the applied usage.
-    fn excess(&self, freed: Amount) -> Amount {
-        let freed_since = self.reservations.front().map_or(Amount::ZERO, |it| freed - it.freed);
-        (self.growth + freed_since.max(Amount::ZERO)).min(self.size)
-    }
-
-    fn reserve(
-        &mut self,
-        &QuotaCharge { growth, size, .. }: &QuotaCharge,
-        freed: Amount,
-        is_swap: bool,
-    ) {
-        let swaps = usize::from(is_swap);
-        (self.growth, self.size, self.swaps) =
-            (self.growth + growth, self.size + size, self.swaps + swaps);
-        match self.reservations.back_mut().filter(|last| last.index == UNPROPOSED) {
-            Some(last) => {
-                (last.growth, last.size) = (last.growth + growth, last.size + size);
-                last.swaps += swaps;
-            }
-            None => self.reservations.push_back(Reservation {
-                index: UNPROPOSED,
-                growth,
-                size,
-                swaps,
-                freed,
-            }),
-        }
-    }
-
-    /// Assigns this turn's writes to `last_index`, and releases the applied ones. Returns whether
-    /// any remain.
-    fn settle(&mut self, last_index: LogIndex, applied: LogIndex) -> bool {
-        if let Some(last) = self.reservations.back_mut() {
-            last.index = last.index.min(last_index);
-        }
-        while let Some(first) = self.reservations.pop_front_if(|first| first.index <= applied) {
-            (self.growth, self.size) = (self.growth - first.growth, self.size - first.size);
-            self.swaps -= first.swaps;
-        }
-        !self.reservations.is_empty()
-    }
-}
-
-/// Returns whether `growth` on top of `used` takes neither number above its limit.
-fn fits(growth: Amount, used: Amount, limit: Amount) -> bool {
-    let fits = |growth: i64, used: i64, limit: i64| growth <= 0 || used + growth <= limit;
-    fits(growth.keys, used.keys, limit.keys) && fits(growth.bytes, used.bytes, limit.bytes)
 }
 
 fn undecided(quota: &QuotaUse<'_>) -> Error {

@@ -38,7 +38,7 @@ use crate::options::ReplicaOptions;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::published::{Published, Signals};
-use crate::quotas::QuotaGuard;
+use crate::quotas::{CapacityGuard, QuotaGuard};
 use crate::readers::WaitingReaders;
 use crate::reads::Reads;
 use crate::recovery::Recovery;
@@ -113,6 +113,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     scheduler: Scheduler,
     proposer: Proposer,
     quotas: QuotaGuard,
+    capacity: CapacityGuard,
     forwarder: Forwarder,
     applier: Applier,
     waiters: Waiters,
@@ -204,6 +205,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             scheduler: Scheduler::new(options.queue_bytes_max, tuning.window_bytes_max),
             proposer: Proposer::new(entry_bytes_max),
             quotas: QuotaGuard::default(),
+            capacity: CapacityGuard::default(),
             forwarder: Forwarder::new(entry_bytes_max),
             applier: Applier::new(applied, last_index, &tuning),
             waiters: Waiters::default(),
@@ -392,6 +394,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("out_of_space", u64::from(!self.engine.has_space_to_grow()))])
             .chain([("application_keys", application_keys), ("feature_level", level.into())])
             .chain([("feature_level_max", self.levels.supported().into())])
+            .chain([("writes_refused", u64::from(self.refuses_data()))])
             .chain(self.self_check.figures())
             .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
@@ -402,6 +405,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain(copies)
             .chain(latency_stats("disk", &self.engine.status().writes))
             .collect()
+    }
+
+    /// See [`Report::refuses_data`].
+    fn refuses_data(&self) -> bool {
+        refuses_growth(&self.raft, &self.engine)
+            || (self.memory.is_full() && self.raft.role() == RoleKind::Leader)
     }
 
     fn report(&self) -> Report {
@@ -418,8 +427,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             data_bytes: self.state.read().data_bytes(),
-            refuses_data: refuses_growth(&self.raft, &self.engine)
-                || (self.memory.is_full() && self.raft.role() == RoleKind::Leader),
+            refuses_data: self.refuses_data(),
             lock_waiters: self.state.read().lock_waits() as u64,
             unpurged_keys: self.state.read().unpurged(),
             leases: self.state.read().leases_count() as u64,

@@ -154,8 +154,7 @@ fn accepts_data(engine: &Engine<impl Disk>) -> bool {
 
 /// Whether this node or a majority lacks the disk space for new data, even without its history.
 pub(crate) fn refuses_growth(raft: &Raft, engine: &Engine<impl Disk>) -> bool {
-    // A smaller credit only says that a majority waits for a checkpoint.
-    !engine.has_space_to_grow() || raft.quorum_credit_bytes() == Some(CREDIT_LOW_BYTES)
+    !engine.has_space_to_grow() || raft.quorum_credit_bytes().is_some_and(|it| !has_space(it))
 }
 
 /// Whether history may use disk space. Replicating new entries has priority.
@@ -184,24 +183,22 @@ pub(crate) fn cluster_space_level(raft: &Raft, engine: &Engine<impl Disk>) -> Sp
     }
 }
 
-/// Returns the error for a command if there is no space for `bytes` more bytes of log.
+/// Returns the error for a command if there is no space for `bytes` more bytes of log. `check_growth`
+/// receives the result of [`refuses_growth`], and rejects a command that would grow a full state.
 pub(crate) fn space_rejection(
     cx: &Context<'_, impl Disk, impl Outbox>,
     bytes: u64,
-    need: SpaceNeed,
+    check_growth: impl FnOnce(bool) -> Option<protocol::Error>,
 ) -> Option<protocol::Error> {
     if cx.engine.health().is_missing_files {
         return Some(protocol::Error::not_done(ErrorCode::Unavailable, MISSING_FILES));
     }
     let room = cluster_space_level(cx.raft, cx.engine);
-    if need == SpaceNeed::Needs && refuses_growth(cx.raft, cx.engine) {
-        return Some(protocol::Error::not_done(
-            ErrorCode::ResourceExhausted,
-            "no disk space for new data on the leader or on a majority of the nodes; free \
-                 space or delete keys",
-        ));
+    // A majority that waits for a checkpoint cannot say whether it will have space afterwards.
+    let is_undecided = room == SpaceLevel::Full && cx.engine.has_space_to_grow();
+    if !is_undecided && let Some(error) = check_growth(refuses_growth(cx.raft, cx.engine)) {
+        return Some(error);
     }
-
     if room == SpaceLevel::Full || bytes > cx.engine.appendable_bytes() {
         let message =
             "the disk is overloaded: writes are waiting for a checkpoint or a free log file";
@@ -323,8 +320,8 @@ mod tests {
     fn write_beyond_the_appendable_bytes_is_retryable() {
         let mut node = Fixture::leader();
         let appendable = node.engine.appendable_bytes();
-        assert!(space_rejection(&node.cx(), appendable, SpaceNeed::Needs).is_none());
-        let error = space_rejection(&node.cx(), appendable + 1, SpaceNeed::Frees).unwrap();
+        assert!(space_rejection(&node.cx(), appendable, |_| None).is_none());
+        let error = space_rejection(&node.cx(), appendable + 1, |_| None).unwrap();
         assert_eq!(
             (error.code, error.retry_after_ms),
             (ErrorCode::TooManyRequests, Some(RETRY_AFTER_MS))

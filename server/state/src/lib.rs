@@ -105,8 +105,8 @@ pub use level::{
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{
-    ApplyError, MemoryUsage, QuotaCharge, QuotaCharges, QuotaEstimate, ReservedKeys, State,
-    UnappliedWrites,
+    ApplyError, Growth, KeyClass, KeyGrowth, MemoryUsage, QuotaCharge, QuotaCharges, QuotaEstimate,
+    ReservedKeys, State, UnappliedWrites,
 };
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,

@@ -37,7 +37,9 @@ mod view;
 
 pub use apply::ApplyError;
 pub use memory::MemoryUsage;
-pub use quota::{QuotaCharge, QuotaCharges, QuotaEstimate, UnappliedWrites};
+pub use quota::{
+    Growth, KeyClass, KeyGrowth, QuotaCharge, QuotaCharges, QuotaEstimate, UnappliedWrites,
+};
 pub use verify::ReservedKeys;
 
 /// The replicated state. All reads take `&State`.

@@ -14,7 +14,7 @@ use crate::availability::Availability;
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
-const STAT_NAMES: [&str; 18] = [
+const STAT_NAMES: [&str; 21] = [
     "application_keys",
     "data_encrypted",
     "feature_level",
@@ -29,7 +29,10 @@ const STAT_NAMES: [&str; 18] = [
     "history_changes",
     "history_missing_below",
     "history_unsaved",
+    "out_of_memory",
     "out_of_space",
+    "writes_refused",
+    "state_bytes_max",
     "state_passes",
     "state_renewals",
     "memory_budget_bytes",

@@ -1,5 +1,7 @@
 //! Tests of `holdfast backup follow` with real processes and a directory store.
 
+use std::time::Duration;
+
 use client::{ClientOptions, Operation};
 use kit::{ports, wait};
 use rustix::process::Signal;
@@ -223,6 +225,12 @@ fn agent_archives_a_cluster_whose_disk_is_full() {
     // The first rejections may only mean that the node is still freeing its log.
     let is_full = || node.run(&["status", "--ready", "--timeout", "3s"]).stderr.contains("is full");
     (0..1_000).find(|key| fill(key).code != Some(0) && is_full()).unwrap();
+    node.with_client(ClientOptions::default(), async |client| {
+        // Use up the headroom for sessions. A forgotten session stays open for its TTL.
+        while let Ok(session) = client.session(Duration::from_secs(600), "").await {
+            std::mem::forget(session);
+        }
+    });
     let agent = archive.follow(&node, &[]);
     agent.wait_for(1);
     agent.wait_for_log("locking failed");

@@ -16,6 +16,7 @@ mod elect;
 mod follow;
 mod force_new_cluster;
 mod forwarding;
+mod full_memory;
 mod history;
 mod history_transfer;
 mod inputs;

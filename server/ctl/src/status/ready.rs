@@ -1,9 +1,9 @@
 //! `holdfast status --ready`: checks whether the cluster can commit writes.
 //!
 //! The test write opens a session and closes it again. Opening a session needs no permission and
-//! changes no key. Like any other write, it must be committed, and it is rejected when the disks
-//! are full. An unauthenticated client cannot open a session. Such a client sends the readiness
-//! request of [`probe`] instead, which needs no login.
+//! changes no key. Like any other write, it must be committed. The leader knows its label, and
+//! rejects it whenever it rejects new data. An unauthenticated client cannot open a session. Such a
+//! client sends the readiness request of [`probe`] instead, which needs no login.
 
 use std::time::Duration;
 
@@ -18,8 +18,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::connect::ConnectArgs;
 use crate::outcome::{Exit, Failure};
 use crate::timing::{POLL_INTERVAL, RESPONSE_TIMEOUT};
-
-const SESSION_LABEL: &str = "holdfast status --ready";
 
 /// The minimum duration of a write attempt whose timeout shows that the cluster is unavailable. The
 /// last attempt before `--timeout` expires can get less time than this. If such an attempt times
@@ -92,7 +90,7 @@ async fn is_restoring(client: &Client, endpoints: &[String]) -> bool {
 
 async fn write(client: &Client, deadline: Instant) -> Result<(), Error> {
     let ttl = Duration::from_millis(SESSION_TTL_MS_MIN);
-    let session = client.session(ttl, SESSION_LABEL).await?;
+    let session = client.session(ttl, probe::SESSION_LABEL).await?;
     // The test write is already committed. If the close fails, the session simply expires.
     timeout_at(deadline, session.close()).await.ok();
     Ok(())
@@ -107,5 +105,5 @@ fn disk_full() -> Failure {
     let message = "the cluster rejects writes: the disk is full on the leader or on a \
                    majority of the nodes, or the leader is out of memory (resource_exhausted)";
     Failure::new(Exit::Unavailable, message)
-        .hint("free disk space, raise --space-max or --memory-max, or delete keys; reads and deletes still work")
+        .hint("free disk space, raise --space-max or --memory-max, or delete keys; reads, deletes and locks still work")
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use protocol::NodeStatus;
+use protocol::{NodeStatus, Role};
 use support::availability::Availability;
 use support::json::{availability_of, memory_use, role_name};
 
@@ -28,6 +28,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
     if let Some(memory) = fullest.and_then(memory) {
         text.extend(["\n", &memory]);
     }
+    if let Some(refusal) = nodes.iter().find_map(refusal) {
+        text.extend(["\n", &refusal]);
+    }
     if nodes.iter().any(has_old_import_marker) {
         text.push_str(
             "\nwarning: an import by an earlier release has not finished, so the data may be \
@@ -39,8 +42,13 @@ pub(super) fn table(nodes: &[Node]) -> String {
         if let Some((id, state)) = node.id.zip(state) {
             text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
         }
-        let warnings =
-            [missing_history(node), missing_files(node), full_disk(node), plaintext(node, nodes)];
+        let warnings = [
+            missing_history(node),
+            missing_files(node),
+            full_disk(node),
+            full_memory(node),
+            plaintext(node, nodes),
+        ];
         for warning in warnings.into_iter().flatten() {
             text.extend(["\n", &warning]);
         }
@@ -94,6 +102,38 @@ fn full_disk(node: &Node) -> Option<String> {
     Some(format!(
         "warning: the disk of node {id} is full, or the node has reached --space-max or another \
          limit; read its log, and free space or delete keys"
+    ))
+}
+
+/// Warns of a node whose keys have reached its memory limit. Such a node still counts as serving.
+fn full_memory(node: &Node) -> Option<String> {
+    let id = node.id.filter(|_| node.figures.get("out_of_memory") == Some(&1))?;
+    let figure = |name: &str| node.figures.get(name).copied().unwrap_or(0);
+    Some(format!(
+        "warning: the memory of node {id} is full: keys, sessions and locks use {} of the {} that \
+         they may use; delete keys, or raise --memory-max or the memory limit",
+        size(figure("memory_keys_bytes").saturating_add(figure("memory_sessions_bytes"))),
+        size(figure("state_bytes_max")),
+    ))
+}
+
+/// Says why the cluster rejects new data, if `node` is a leader that does so.
+fn refusal(node: &Node) -> Option<String> {
+    let is_set = |name: &str| node.figures.get(name) == Some(&1);
+    let status = node.status.as_ref().ok().filter(|it| it.role == Role::Leader)?;
+    let id = status.node;
+    let cause = if !is_set("writes_refused") || is_set("files_missing") {
+        return None;
+    } else if is_set("out_of_space") {
+        format!("the disk of its leader, node {id}, is full")
+    } else if is_set("out_of_memory") {
+        format!("the memory of its leader, node {id}, is full")
+    } else {
+        "a majority of its nodes has no disk space".to_owned()
+    };
+    Some(format!(
+        "warning: the cluster refuses writes that add data, because {cause}; reads, deletes, \
+         locks and overwrites that are no larger still work"
     ))
 }
 

@@ -25,11 +25,11 @@ const MEMBERS: u8 = 3;
 const LEASE_TIMER: u8 = 5;
 const NO_LEASE: u8 = 6;
 
-/// Whether a command needs additional disk space. When the disk fills up, commands that need space
-/// are rejected first.
+/// Whether a command may grow the state. A leader whose memory or disk is full weighs the commands
+/// that may, and admits the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpaceNeed {
-    /// The command stores data.
+    /// The command stores data, which may replace other data.
     Needs,
     /// The command adds no data. For example, it deletes keys, compacts history, releases or stops
     /// waiting for a lock, or closes a session.

@@ -163,10 +163,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     ) -> Option<protocol::Error> {
         let cx = context!(self);
         let check_level = || self.levels.rejection(&cx, level, self.applier.is_replaying());
-        let rejection = self.proposer.rejection(&cx, command.len(), need, check_level);
+        let check_growth = |space| self.capacity.admit(&cx, (&self.memory, space), command, need);
+        let rejection = self.proposer.rejection(&cx, command.len(), check_level, check_growth);
         let is_new_leader = self.applier.applied().term != cx.raft.term();
         rejection
-            .or_else(|| self.memory.rejection(need))
             .or_else(|| self.proposer.append_rejection(command, is_new_leader, &self.clock))
             .or_else(|| self.quotas.admit(&cx, command))
     }

@@ -60,6 +60,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.published.update_sole_voter(&self.raft, self.applier.applied());
         self.handle_ready()?;
         self.quotas.step(&context!(self), self.applier.budget().keys_max());
+        self.capacity.step(&context!(self), &self.memory);
         if self.recovery.is_discarding() && self.stop == Stop::No {
             self.begin_shutdown();
         }

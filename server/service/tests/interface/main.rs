@@ -7,6 +7,7 @@ mod client;
 mod comparisons;
 mod fairness;
 mod front_end;
+mod full;
 mod jwt_logins;
 mod kv;
 mod kv_model;

@@ -11,19 +11,23 @@ use smallvec::SmallVec;
 use znode::Write;
 
 use self::forecast::Forecast;
+use self::growth::{ALL_KEYS, Holder, PLAIN_KEYS};
 use self::unapplied::Writes;
 use super::State;
 use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
 use crate::keys::Keys;
+use crate::lease::Leases;
 use crate::operation::{Operation, Operations, prefix_of};
 use crate::quota::{Amount, QuotaUse, decode_quota};
 use crate::rbac::Record;
 use crate::transaction::sequential_key;
 
 mod forecast;
+mod growth;
 mod unapplied;
 
+pub use growth::{Growth, KeyClass, KeyGrowth};
 pub use unapplied::UnappliedWrites;
 
 /// The length of the longest 64-bit decimal integer, which is the value of a new counter.
@@ -98,15 +102,25 @@ impl State {
     ) -> Option<QuotaEstimate<'a>> {
         let decoded = peek_command(command)?;
         let forecast = unapplied.map(|it| Box::new(Forecast::new(self, it, &decoded)));
-        Some(QuotaEstimate { state: self, decoded, forecast })
+        Some(QuotaEstimate { state: self, scope: Scope::Quotas, decoded, forecast })
     }
 }
 
 /// The estimates of what one command adds to the usage of quotas.
 pub struct QuotaEstimate<'a> {
     state: &'a State,
+    scope: Scope,
     decoded: DecodedCommand<'a>,
     forecast: Option<Box<Forecast<'a>>>,
+}
+
+/// What an estimate charges.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// The quotas that administrators have set.
+    Quotas,
+    /// The whole state; see [`growth`].
+    State,
 }
 
 impl QuotaEstimate<'_> {
@@ -142,7 +156,7 @@ impl QuotaEstimate<'_> {
         let tree = self.decoded.command.to_tree()?;
         let (mut pass, mut charges) = (self.net_pass(), QuotaCharges::new());
         (0..).zip(tree.operations()).find_map(|(position, operation)| {
-            pass.znode(operation.write, &mut charges);
+            pass.znode(operation.write, 0, &mut charges);
             charges.iter().any(&exceeds).then_some(position)
         })
     }
@@ -152,6 +166,8 @@ impl QuotaEstimate<'_> {
         forecast.into_iter().for_each(Forecast::begin_pass);
         Pass {
             keys: &store.keys,
+            leases: &self.state.sessions.leases,
+            scope: self.scope,
             revision: store.revision + 1,
             forecast,
             credits: None,
@@ -172,6 +188,8 @@ impl QuotaEstimate<'_> {
 /// One pass over a command.
 struct Pass<'a> {
     keys: &'a Keys,
+    leases: &'a Leases,
+    scope: Scope,
     /// The earliest revision that the command can create.
     revision: u64,
     forecast: Option<&'a Forecast<'a>>,
@@ -202,14 +220,15 @@ impl Pass<'_> {
             return false;
         }
         if let Some((key, Some(value))) = decoded.command.change() {
-            self.write(key, |_| Amount::one(key.len() + value.len()), charges);
+            self.write(key, Holder::Nobody, |_| Amount::one(key.len() + value.len()), charges);
         } else if let CommandRef::Transaction { .. } = decoded.command {
             return self.branch(decoded.operations(), charges).is_continue()
                 && self.earlier.as_ref().is_some_and(|earlier| !earlier.is_empty());
-        } else if let Some(znode::Command::Write(_, operations)) = decoded.command.to_tree() {
+        } else if let Some(znode::Command::Write(writer, operations)) = decoded.command.to_tree() {
             let failing = self.forecast.and_then(Forecast::failing_operation);
             let executed = operations.iter().take(failing.map_or(usize::MAX, |it| it as usize));
-            executed.for_each(|operation| self.znode(operation.write, charges));
+            executed
+                .for_each(|operation| self.znode(operation.write, writer.ticket.session, charges));
             return failing.is_none();
         }
         true
@@ -255,31 +274,42 @@ impl Pass<'_> {
                     }
                     add_larger(&branches, charges);
                 }
-                Operation::Put { key, value, .. }
-                | Operation::PutWithLease { key, value: Some(value), .. } => {
-                    self.write(key, |_| Amount::one(key.len() + value.len()), charges);
+                Operation::Put { key, value, life, .. } => {
+                    let size = Amount::one(key.len() + value.len());
+                    self.write(key, Holder::of_life(life), |_| size, charges);
                 }
-                Operation::PutSequential { prefix, value, .. } => {
+                Operation::PutWithLease { key, value, lease, .. } => {
+                    if value.is_none() && self.scope == Scope::Quotas {
+                        continue;
+                    }
+                    let holder = lease.filter(|id| *id != 0).map_or(Holder::Nobody, Holder::Lease);
+                    let new = |old| value.map_or(old, |it| Amount::one(key.len() + it.len()));
+                    self.write(key, holder, new, charges);
+                }
+                Operation::PutSequential { prefix, value, life, .. } => {
                     let revisions =
                         self.forecast.map_or(self.revision..=u64::MAX, Forecast::revisions);
                     let [first, last] =
                         [revisions.start(), revisions.end()].map(|it| sequential_key(prefix, *it));
-                    self.create(&first, &last, Amount::one(first.len() + value.len()), charges);
+                    let size = Amount::one(first.len() + value.len());
+                    self.create([&first, &last], Holder::of_life(life), size, charges);
                 }
                 Operation::Append { key, value, .. } => {
                     let [first, last] = [0, u64::MAX].map(|it| sequential_key(prefix_of(key), it));
-                    self.create(&first, &last, Amount::one(key.len() + value.len()), charges);
+                    let size = Amount::one(key.len() + value.len());
+                    self.create([&first, &last], Holder::Nobody, size, charges);
                 }
                 // A full quota must stop neither fencing nor counting, so more digits are no growth.
                 Operation::Add { key, .. } | Operation::Advance { key, .. } => {
                     let new = Amount::one(key.len() + NUMBER_BYTES_MAX);
-                    self.write(key, |old| if old.keys > 0 { old } else { new }, charges);
+                    let is_register = matches!(located.operation, Operation::Advance { .. });
+                    let holder = if is_register { Holder::LockRecipe } else { Holder::Nobody };
+                    self.write(key, holder, |old| if old.keys > 0 { old } else { new }, charges);
                 }
                 Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                     self.delete(start, end, charges);
                 }
-                Operation::PutWithLease { value: None, .. }
-                | Operation::Condition(_)
+                Operation::Condition(_)
                 | Operation::Require { .. }
                 | Operation::LeaseCondition { .. }
                 | Operation::CheckRead { .. } => {}
@@ -288,24 +318,31 @@ impl Pass<'_> {
         ControlFlow::Continue(())
     }
 
-    fn znode(&mut self, write: Write<&[u8]>, charges: &mut QuotaCharges) {
+    /// Charges an operation of the ZooKeeper client that has `session`.
+    fn znode(&mut self, write: Write<&[u8]>, session: u64, charges: &mut QuotaCharges) {
         let size = |data: Option<&[u8]>| Amount::one(data.map_or(0, <[u8]>::len));
         match write {
-            Write::Create { path, data, is_sequential: true, .. } => {
+            Write::Create { path, data, mode, is_sequential: true, .. } => {
                 let numbers =
                     self.forecast.and_then(|it| it.sequences(self.sequential_creates, path));
                 let (first, last) = numbers.unwrap_or(0..=u32::MAX).into_inner();
                 let key =
                     |number| znode::keys::node(&[path, &znode::sequence_suffix(number)].concat());
                 self.sequential_creates += 1;
-                self.create(&key(first), &key(last), size(data), charges);
+                let holder = Holder::of_mode(mode, session);
+                self.create([&key(first), &key(last)], holder, size(data), charges);
             }
-            Write::Create { path, data, .. } => {
-                self.write(&znode::keys::node(path), |_| size(data), charges);
+            Write::Create { path, data, mode, .. } => {
+                let holder = Holder::of_mode(mode, session);
+                self.write(&znode::keys::node(path), holder, |_| size(data), charges);
             }
             Write::SetData { path, data, .. } => {
                 let new = |old: Amount| Amount { keys: old.keys, ..size(data) };
-                self.write(&znode::keys::node(path), new, charges);
+                self.write(&znode::keys::node(path), Holder::Nobody, new, charges);
+            }
+            // An ACL is a key of its own, which no quota counts.
+            Write::SetAcl { acl, .. } if self.scope == Scope::State => {
+                self.create([&[], &[]], Holder::Nobody, Amount::one(acl.len()), charges);
             }
             Write::Delete { path, .. } if self.credits.is_some() => {
                 let key = znode::keys::node(path);
@@ -323,21 +360,40 @@ impl Pass<'_> {
     }
 
     /// Charges a write of `key`. `new` computes its amount from the current one.
-    fn write(&mut self, key: &[u8], new: impl Fn(Amount) -> Amount, charges: &mut QuotaCharges) {
+    fn write(
+        &mut self,
+        key: &[u8],
+        holder: Holder,
+        new: impl Fn(Amount) -> Amount,
+        charges: &mut QuotaCharges,
+    ) {
         let keys = self.keys;
         let mut quotas = keys.quota_usage().covering(key).peekable();
-        if quotas.peek().is_none() {
+        if self.scope == Scope::Quotas && quotas.peek().is_none() {
             return;
         }
-        let old = Amount::of_item(key, keys.item(key));
+        let item = keys.item(key);
+        let old = Amount::of_item(key, item);
         let size = new(old);
         let may_shrink = self.credits.as_mut().is_some_and(|credits| credits.is_only_write(key));
         let growth = if may_shrink { size - old } else { (size - old).max(Amount::ZERO) };
+        if self.scope == Scope::State {
+            return self.charge_state((key, item), holder, (growth, size), charges);
+        }
         quotas.for_each(|quota| add(QuotaCharge { quota, growth, size }, charges));
     }
 
     /// Charges a new key whose name is one of the numbered names in `first..=last`.
-    fn create(&self, first: &[u8], last: &[u8], size: Amount, charges: &mut QuotaCharges) {
+    fn create(
+        &self,
+        [first, last]: [&[u8]; 2],
+        holder: Holder,
+        size: Amount,
+        charges: &mut QuotaCharges,
+    ) {
+        if self.scope == Scope::State {
+            return self.charge_state((first, None), holder, (size, size), charges);
+        }
         let quotas = self.keys.quota_usage().covering_any(first, last);
         quotas.for_each(|quota| add(QuotaCharge { quota, growth: size, size }, charges));
     }
@@ -349,8 +405,11 @@ impl Pass<'_> {
             credits.visited += 1;
             if !credits.writes.contains_key(&key) && credits.deleted.insert(key.clone()) {
                 let (growth, size) = (Amount::ZERO - Amount::of_item(&key, item), Amount::ZERO);
-                let quotas = self.keys.quota_usage().covering(&key);
-                quotas.for_each(|quota| add(QuotaCharge { quota, growth, size }, charges));
+                let credit = |quota| add(QuotaCharge { quota, growth, size }, charges);
+                match self.scope {
+                    Scope::Quotas => self.keys.quota_usage().covering(&key).for_each(credit),
+                    Scope::State => [ALL_KEYS, PLAIN_KEYS].into_iter().for_each(credit),
+                }
             }
         }
     }

@@ -1,0 +1,27 @@
+//! What an operator sees of a node whose keys have reached `--memory-max`.
+
+use kit::wait;
+
+use crate::support::{Node, run_with_input, words};
+
+/// Regression: `status` gave no warning while the node refused writes, and every lock failed.
+#[test]
+fn status_says_why_writes_are_refused_and_locks_still_work() {
+    let node = Node::start_with(&["--memory-max", "256MiB"]);
+    assert!(!node.text(&["status"]).contains("warning"));
+    // Keys that share no prefix, with a TTL, take the most memory for each byte written.
+    let mut batches = 0;
+    wait::until("the memory is full", || {
+        batches += 1;
+        let prefix = format!("{batches}/{}/", "k".repeat(3_900));
+        let mut append = node.client(&["append", &prefix, "--lines", "--ttl", "1h"]);
+        run_with_input(&mut append, &b"x\n".repeat(5_000)).stderr.contains("resource_exhausted")
+    });
+    let refusal = "refuses writes that add data, because the memory of its leader, node 1, is full";
+    let status = node.text(&["status"]);
+    assert!(status.contains(refusal) && status.contains("of the 128 MiB that"), "{status}");
+    let json = node.run(&words("status -o json")).json();
+    assert!(json[0]["out_of_memory"] == 1 && json[0]["writes_refused"] == 1, "{json}");
+    node.run(&words("status --ready --timeout 500ms")).expect(5, &["out of memory"]);
+    node.run(&words("lock job -- true")).expect(0, &[]);
+}
