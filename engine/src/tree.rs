@@ -70,11 +70,13 @@ pub struct Tree<V, K = Key> {
     len: u64,
     /// The sum of [`StoredKey::heap_bytes`] over all keys.
     key_bytes: u64,
+    /// See [`Tree::copied_bytes`]; `None` while copies are not counted.
+    copied_bytes: Option<u64>,
 }
 
 impl<V, K: StoredKey> Default for Tree<V, K> {
     fn default() -> Tree<V, K> {
-        Tree { root: Leaf::EMPTY.into(), len: 0, key_bytes: 0 }
+        Tree { root: Leaf::EMPTY.into(), len: 0, key_bytes: 0, copied_bytes: None }
     }
 }
 
@@ -158,6 +160,7 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
     /// Like [`Tree::get_mut`], but skips the search if `hint` is the key's position.
     pub fn get_mut_hinted(&mut self, key: &[u8], hint: Hint) -> Option<&mut V> {
         let path = self.locate(key, hint).ok()?;
+        self.count_copy(&path);
         Some(self.root.entry_mut(&path).1)
     }
 
@@ -166,6 +169,7 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
     pub fn entry<'a>(&'a mut self, key: &'a [u8], hint: Hint) -> Entry<'a, V, K> {
         match self.locate(key, hint) {
             Ok(path) => {
+                self.count_copy(&path);
                 let (key, value) = self.root.entry_mut(&path);
                 Entry::Occupied(key, value)
             }
@@ -259,6 +263,7 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
 
     #[inline]
     fn remove_at(&mut self, path: &Path) -> (K, V) {
+        self.count_copy(path);
         let Item { key, value } = self.root.remove(Fences::NONE, path, 0);
         self.root.shrink();
         self.len -= 1;

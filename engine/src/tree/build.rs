@@ -127,6 +127,12 @@ impl<V: Clone, K: StoredKey> Builder<V, K> {
         self.run.append(run);
     }
 
+    /// Estimates the heap bytes of the finished tree if it has `len` keys, of which only those so
+    /// far are too long to be stored inline; see [`Tree::memory_bytes`].
+    pub fn memory_bytes(&self, len: u64) -> u64 {
+        len.saturating_mul(Tree::<V, K>::NODE_BYTES_PER_KEY).saturating_add(self.run.key_bytes)
+    }
+
     /// Builds the inner nodes and returns the tree.
     pub fn finish(mut self) -> Tree<V, K> {
         let last = self.run.close_last();
@@ -136,7 +142,7 @@ impl<V: Clone, K: StoredKey> Builder<V, K> {
             (level, separators) = parents(level, separators);
         }
         let root = level.pop().expect("a level is never empty");
-        Tree { len: root.count(), root, key_bytes }
+        Tree { len: root.count(), root, key_bytes, copied_bytes: None }
     }
 }
 

@@ -17,12 +17,13 @@ const PREFETCHED_ITEMS: usize = 8;
 pub struct Drain<V, K = Key> {
     /// The unread subtrees, with the lowest keys last.
     nodes: Vec<Node<V, K>>,
+    freed_bytes: u64,
 }
 
 impl<V, K: StoredKey> Tree<V, K> {
     /// Consumes the tree, so that it can be read once in key order.
     pub fn drain(self) -> Drain<V, K> {
-        Drain { nodes: vec![self.root] }
+        Drain { nodes: vec![self.root], freed_bytes: 0 }
     }
 }
 
@@ -41,11 +42,18 @@ impl<V, K: StoredKey> Drain<V, K> {
                     for item in leaf.items() {
                         visit(item.key.borrowed(), &item.value);
                     }
+                    self.freed_bytes += u64::from(!node.is_shared()) * Tree::<V, K>::LEAF_BYTES;
                     return true;
                 }
             }
         }
         false
+    }
+
+    /// Estimates the heap bytes of the visited leaves that only this view still had; see
+    /// [`Tree::copied_bytes`].
+    pub fn freed_bytes(&self) -> u64 {
+        self.freed_bytes
     }
 
     /// Prefetches the items of the next leaf, and the node after it. Leaves are scattered in memory.

@@ -33,6 +33,7 @@ impl<V: Clone, K: StoredKey> Vacancy<'_, V, K> {
     pub fn insert(self, stored: K, value: V) {
         let Vacancy { tree, key, path } = self;
         debug_assert!(stored.compare(key).is_eq());
+        tree.count_copy(&path);
         tree.key_bytes += stored.heap_bytes();
         let item = Item { key: stored, value };
         if let Some((separator, right)) = tree.root.insert(Fences::NONE, path, 0, key, item) {

@@ -90,6 +90,22 @@ impl<V, K: StoredKey> Node<V, K> {
         &self.0
     }
 
+    /// Returns whether another tree or a view also refers to this node.
+    pub(super) fn is_shared(&self) -> bool {
+        !self.0.is_unique()
+    }
+
+    /// Returns whether a write at the end of `path` copies its leaf.
+    pub(super) fn shares_leaf(&self, path: &Path) -> bool {
+        let (mut node, mut level) = (self, 0);
+        while let Kind::Inner(inner) = node.kind()
+            && !node.is_shared()
+        {
+            (node, level) = (&inner.children()[path.at(level)], level + 1);
+        }
+        node.is_shared()
+    }
+
     /// Returns the node's content if this is the last reference to it.
     pub(super) fn into_unshared(self) -> Option<Kind<V, K>> {
         Arc::into_unique(self.0).map(UniqueArc::into_inner)

@@ -18,7 +18,8 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
     /// Returns a copy-on-write view of the keys in `start..end`, in logarithmic time.
     pub fn slice(&self, start: &[u8], end: Option<&[u8]>) -> Slice<V, K> {
         let ranks = self.ranks(start, end);
-        let mut slice = Tree { root: self.root.clone(), len: self.len, key_bytes: 0 };
+        let mut slice =
+            Tree { root: self.root.clone(), len: self.len, key_bytes: 0, copied_bytes: None };
         slice.remove_ranks(ranks.end..self.len);
         slice.remove_ranks(0..ranks.start);
         Slice(slice)
