@@ -90,6 +90,16 @@ impl BodyReader {
         self.restorer.set_resuming(is_resuming);
     }
 
+    /// See [`Restorer::is_backlogged`].
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.restorer.is_backlogged()
+    }
+
+    /// See [`Restorer::memory_bytes`].
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.restorer.memory_bytes()
+    }
+
     pub(crate) fn restorer(&mut self) -> &mut Restorer {
         &mut self.restorer
     }

@@ -21,7 +21,7 @@ use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
 use raft::{LogId, Membership, Micros, NodeId, SnapshotMeta};
 use state::{DeferredDrop, State};
 
-pub(crate) use self::encoder::{Encoder, Encoding};
+pub(crate) use self::encoder::{Encoder, Encoding, ViewStatus};
 use self::limiter::RateLimiter;
 use self::rotation::Rotation;
 use crate::checkpoint_body::encode_head;
@@ -39,7 +39,7 @@ mod rotation;
 const INTERVAL_FACTOR: u64 = 2;
 
 /// A checkpoint is encoded before the log has grown by this fraction (1/N) of the interval. That
-/// log adds to the replay after a crash, and its writes copy the leaves that the view shares.
+/// log adds to the replay after a crash.
 const OVERLAP_DIVISOR: u64 = 8;
 
 /// Limits how many tree nodes of an obsolete state copy are freed per event-loop turn. This takes a
@@ -148,6 +148,14 @@ impl Checkpointer {
         self.limiter = None;
     }
 
+    /// Returns the status of the running checkpoint's view, while writes copy what it shares.
+    pub(crate) fn view_status(&self) -> Option<ViewStatus> {
+        match &self.phase {
+            Phase::Viewing(.., encoder) | Phase::Streaming(encoder) => encoder.view_status(),
+            Phase::Idle | Phase::Finishing => None,
+        }
+    }
+
     /// Whether no checkpoint is being written.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Idle)
@@ -243,6 +251,7 @@ impl Checkpointer {
             // Free all remaining compacted history before the checkpoint. Little is left, unless
             // the checkpoint is overdue.
             state.trim(u64::MAX);
+            state.count_copies(true);
             if self.omits_history() { state.view_without_history() } else { state.view() }
         };
         let (bytes, period_bytes) = (view.bytes_max(), self.period_bytes(cx.engine));

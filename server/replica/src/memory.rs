@@ -7,17 +7,21 @@
 //! | The state exceeds its maximum | The leader compacts history |
 //! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
 //! | The state without its history exceeds that maximum | The leader rejects [growth](crate::quotas) |
+//! | An incoming snapshot and the state together exceed it | The node asks to discard its state |
+//! | Writes have copied much of what a checkpoint shares | Its rate limit ends; then applying slows |
 //!
-//! Unless the limit is strict, the last three responses also require that the system is short, or
-//! that the purge would make it so.
+//! Unless the limit is strict, the responses to the state's maximum also require that the system is
+//! short, or that the purge would make it so.
 //!
 //! The sizes are estimates from counts, not the resident size of the process. An allocator keeps
 //! freed memory for a while, so the resident size would reject writes long after a delete.
 
 use engine::disk::Disk;
+use parking_lot::RwLock;
 use raft::Micros;
 use state::{MemoryUsage, State};
 
+use crate::checkpointer::Checkpointer;
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
 use crate::timing::POLL_INTERVAL_US;
@@ -36,6 +40,9 @@ const RESERVE_DIVISOR: u64 = 8;
 /// quarter of the smallest reserve.
 const HEADROOM_DIVISOR: u64 = 32;
 const HEADROOM_BYTES_MAX: u64 = OVERHEAD_BYTES / 4;
+/// The copies of a checkpoint may use what the state leaves of its maximum, and this fraction (1/N)
+/// of the reserve.
+const COPY_RESERVE_DIVISOR: u64 = 4;
 /// The memory of a purged key's change and tombstone. The allocator may not reuse the key's own
 /// memory for them.
 const PURGED_KEY_BYTES: u64 = 256;
@@ -75,6 +82,12 @@ pub(crate) struct MemoryBudget {
     state: MemoryUsage,
     /// The changes that were in memory when `state` was measured, including compacted ones.
     measured_changes: u64,
+    /// The memory of a snapshot that is being received.
+    incoming_bytes: u64,
+    /// The memory of the index leaves that only a checkpoint's view still has.
+    copy_bytes: u64,
+    /// No entry is applied while [`State::copied_bytes`] exceeds this. `None` without a view.
+    copied_bytes_max: Option<u64>,
     client_bytes: u64,
     /// The size of the recent log writes and the Raft entries in memory.
     log_bytes: u64,
@@ -95,6 +108,9 @@ impl MemoryBudget {
             limits,
             state: MemoryUsage::default(),
             measured_changes: 0,
+            incoming_bytes: 0,
+            copy_bytes: 0,
+            copied_bytes_max: None,
             client_bytes: 0,
             log_bytes: 0,
             cache_bytes: 0,
@@ -114,11 +130,14 @@ impl MemoryBudget {
 
     /// Measures the node's memory use if that is due, and resizes the caches. A node that replays its
     /// log does not yet know which values are live, so it resizes only caches that are too large.
+    /// `incoming_bytes` is the memory of a snapshot that is being received.
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         is_replaying: bool,
+        incoming_bytes: u64,
     ) {
+        self.incoming_bytes = incoming_bytes;
         let state = cx.state.read();
         // The compaction of a new delete should precede any command that must finish its purge.
         let is_awaited =
@@ -136,6 +155,56 @@ impl MemoryBudget {
         let status = cx.engine.status();
         self.log_bytes = status.tail_bytes as u64 + cx.raft.cached_bytes();
         self.cache_bytes = status.cached_bytes + status.segment_cache_bytes;
+    }
+
+    /// Limits what writes copy during a checkpoint. Must follow each step of `checkpointer`. Returns
+    /// whether entries that have waited for the checkpoint may now be applied.
+    ///
+    /// Half of the free memory is available at once, and the other half as the view is encoded. So
+    /// entries keep being applied even if they all write keys that the encoder reaches last.
+    pub(crate) fn limit_copies(
+        &mut self,
+        state: &RwLock<State>,
+        checkpointer: &mut Checkpointer,
+    ) -> bool {
+        let Some(view) = checkpointer.view_status() else {
+            let Some(copied_bytes_max) = self.copied_bytes_max.take() else { return false };
+            let mut state = state.write();
+            let was_outrun = state.copied_bytes() > copied_bytes_max;
+            state.count_copies(false);
+            self.copy_bytes = 0;
+            return was_outrun;
+        };
+        let state = state.read();
+        let was_outrun = self.is_outrun(&state);
+        let bytes_max = self.limits.state_bytes_max();
+        let free_bytes = bytes_max.saturating_sub(state.memory_bytes().total())
+            + (self.limits.limit_bytes - bytes_max) / COPY_RESERVE_DIVISOR;
+        let half = free_bytes / 2;
+        let earned =
+            u128::from(half) * u128::from(view.covered_bytes) / u128::from(view.bytes_max.max(1));
+        let allowed = half + u64::try_from(earned).unwrap_or(half).min(half);
+        self.copied_bytes_max = Some(allowed.saturating_add(view.freed_bytes));
+        self.copy_bytes = state.copied_bytes().saturating_sub(view.freed_bytes);
+        // The rate limit grows with the log, so it must end before applying waits.
+        if self.copy_bytes > half / 2 {
+            checkpointer.expedite();
+        }
+        was_outrun && !self.is_outrun(&state)
+    }
+
+    /// Whether the next entry must wait until more of the running checkpoint is encoded.
+    #[inline]
+    pub(crate) fn is_outrun(&self, state: &State) -> bool {
+        self.copied_bytes_max.is_some_and(|max| state.copied_bytes() > max)
+    }
+
+    /// Whether a snapshot of `incoming_bytes` does not fit beside a state of `own_bytes`. A state
+    /// within the headroom does not count, because discarding it would gain next to nothing.
+    pub(crate) fn is_short_for_snapshot(&self, own_bytes: u64, incoming_bytes: u64) -> bool {
+        self.is_enforced(0)
+            && own_bytes > self.headroom_bytes()
+            && own_bytes.saturating_add(incoming_bytes) > self.limits.state_bytes_max()
     }
 
     /// Whether the node has no memory for new data.
@@ -226,9 +295,10 @@ impl MemoryBudget {
     }
 
     fn cache_bytes_max(&self) -> u64 {
-        let state = self.state.total() + self.state.total() / COPY_DIVISOR;
+        let state = self.state.total() + self.copy_bytes.max(self.state.total() / COPY_DIVISOR);
         let clients = self.client_bytes.max(CLIENT_BURST_BYTES * u64::from(self.limits.is_strict));
-        let used = OVERHEAD_BYTES + state + self.log_bytes + clients;
+        let used =
+            (OVERHEAD_BYTES + state + self.log_bytes + clients).saturating_add(self.incoming_bytes);
         self.limits.budget_bytes.saturating_sub(used).min(self.affordable_cache_bytes)
     }
 }
@@ -266,6 +336,13 @@ mod tests {
         assert_eq!(budget.cache_bytes_max(), 300 * MIB);
         budget.observe(MemorySample { client_bytes: 512 * MIB, spare_bytes: i64::MAX });
         assert_eq!(budget.cache_bytes_max(), 0);
+    }
+
+    #[test]
+    fn caches_leave_room_for_a_snapshot_and_for_the_copies_of_a_checkpoint() {
+        let budget =
+            MemoryBudget { incoming_bytes: 100 * MIB, copy_bytes: 150 * MIB, ..budget(300, 100) };
+        assert_eq!(budget.cache_bytes_max(), 246 * MIB - CLIENT_BURST_BYTES);
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl Recovery {
                 self.record = record;
                 tracing::warn!(
                     "discarding this node's outdated data to make room for a snapshot; the node \
-                     cannot vote until it has caught up; more disk space avoids this"
+                     cannot vote until it has caught up; more disk space or memory avoids this"
                 );
             }
         }

@@ -116,6 +116,14 @@ impl Keys {
         indexes + detached + self.totals.inline_bytes
     }
 
+    pub(crate) fn count_copies(&mut self, is_on: bool) {
+        self.tree.count_copies(is_on);
+    }
+
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.tree.copied_bytes()
+    }
+
     pub(crate) fn encoded_bytes(&self) -> u64 {
         self.totals.encoded_bytes
     }

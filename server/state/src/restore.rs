@@ -270,6 +270,26 @@ impl Restorer {
         }
     }
 
+    /// Returns whether so many records wait for the disk that the caller should push no more bytes
+    /// until it has reported the location of a batch.
+    pub fn is_backlogged(&self) -> bool {
+        matches!(&self.input_kind, InputKind::Peer(batcher) if batcher.is_backlogged())
+    }
+
+    /// Estimates the heap bytes that the restore will use at least, without its history. From the
+    /// header on, this includes the tree of all keys.
+    pub fn memory_bytes(&self) -> u64 {
+        let keys = match self.keys.as_ref().zip(self.header) {
+            Some((keys, header)) => keys.memory_bytes(header.counts.keys),
+            None => self.store.keys.memory_bytes(),
+        };
+        let queued = match &self.input_kind {
+            InputKind::Checkpoint => 0,
+            InputKind::Peer(batcher) => batcher.memory_bytes(),
+        };
+        keys.saturating_add(self.sessions.memory_bytes() + self.locks.memory_bytes() + queued)
+    }
+
     /// Consumes the next bytes. After an error, every later call returns the same error.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         if self.failure.is_none() {

@@ -163,6 +163,11 @@ impl View {
         self.covered_bytes
     }
 
+    /// Returns how much of [`State::copied_bytes`](crate::State::copied_bytes) the view has freed.
+    pub fn freed_bytes(&self) -> u64 {
+        self.keys.freed_bytes()
+    }
+
     /// Covers about `bytes_max` further bytes, and appends at most that many to `out`. Any piece
     /// may be empty.
     ///

@@ -29,11 +29,33 @@ pub(crate) enum Encoding {
     Corrupt,
 }
 
+/// How far a view is encoded, as of the last piece that the encoder has collected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ViewStatus {
+    /// See [`View::covered_bytes`].
+    pub(crate) covered_bytes: u64,
+    /// See [`View::bytes_max`].
+    pub(crate) bytes_max: u64,
+    /// See [`View::freed_bytes`].
+    pub(crate) freed_bytes: u64,
+}
+
+impl ViewStatus {
+    fn of(view: &View) -> ViewStatus {
+        ViewStatus {
+            covered_bytes: view.covered_bytes(),
+            bytes_max: view.bytes_max(),
+            freed_bytes: view.freed_bytes(),
+        }
+    }
+}
+
 /// Writes one view into the engine's checkpoint of one origin.
 pub(crate) struct Encoder {
     worker: Worker,
     origin: CheckpointOrigin,
     work: Work,
+    status: ViewStatus,
     piece: Vec<u8>,
     /// The bytes of `piece` that the engine has accepted.
     pushed: usize,
@@ -53,8 +75,13 @@ impl Encoder {
         head: Vec<u8>,
         view: View,
     ) -> Encoder {
-        let work = Work::Paused(Box::new(view));
-        Encoder { worker: worker.clone(), origin, work, piece: head, pushed: 0 }
+        let (status, work) = (ViewStatus::of(&view), Work::Paused(Box::new(view)));
+        Encoder { worker: worker.clone(), origin, work, status, piece: head, pushed: 0 }
+    }
+
+    /// Returns the status of the view, unless it is freed.
+    pub(crate) fn view_status(&self) -> Option<ViewStatus> {
+        (!matches!(self.work, Work::Done { .. })).then_some(self.status)
     }
 
     /// Collects a finished piece, starts the next job, and gives the engine what it accepts.
@@ -72,6 +99,9 @@ impl Encoder {
             && let Work::Running(task) = &self.work
             && let Some((piece, work)) = task.take()
         {
+            if let Work::Paused(view) = &work {
+                self.status = ViewStatus::of(view);
+            }
             (self.piece, self.pushed, self.work) = (piece, 0, work);
             self.push(engine);
         }

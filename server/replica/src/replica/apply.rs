@@ -31,7 +31,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Applies queued committed entries. Stops early in four cases:
     ///
     /// - The work budget of this event-loop turn is spent.
-    /// - Too many changes wait for their runs.
+    /// - Too many changes wait for their runs, or writes have copied too much during a checkpoint.
     /// - The next entry has no disk location yet.
     /// - The next entry compares against a stored value that is still being read.
     pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
@@ -48,7 +48,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 if index != self.applier.index().next() {
                     continue;
                 }
-                if self.run_writer.is_outrun(&state) {
+                if self.run_writer.is_outrun(&state) || self.memory.is_outrun(&state) {
                     // A compaction must not wait behind all the writes of a lone client.
                     self.scheduler.enforce_window(self.now);
                     break;

@@ -163,7 +163,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     ) -> Option<protocol::Error> {
         let cx = context!(self);
         let check_level = || self.levels.rejection(&cx, level, self.applier.is_replaying());
-        let check_growth = |space| self.capacity.admit(&cx, (&self.memory, space), command, need);
+        let check_growth =
+            |is_full| self.capacity.admit(&cx, (&self.memory, is_full), command, need);
         let rejection = self.proposer.rejection(&cx, command.len(), check_level, check_growth);
         let is_new_leader = self.applier.applied().term != cx.raft.term();
         rejection
@@ -253,6 +254,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.raft.partial_message_received(from, link);
                 let chunk = ReceivedChunk { offset, total, bytes };
                 self.snapshots.handle_chunk(&mut context!(self), from, send, chunk);
+                self.snapshots.check_memory(&mut context!(self), &self.memory);
             }
             PeerMessage::HistoryPull { id, before, received } => {
                 self.snapshots.handle_history_pull(requester(id), before, received, self.now);

@@ -171,7 +171,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
         self.compactor.report_pins(&mut context!(self));
-        self.memory.tick(&mut context!(self), self.applier.is_replaying());
+        let incoming_bytes = self.snapshots.incoming_bytes();
+        self.memory.tick(&mut context!(self), self.applier.is_replaying(), incoming_bytes);
         let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);
         if let Some(compaction) = self.snapshots.due_compaction(&context!(self)).or(compaction) {
             self.push_own(&compaction);
@@ -260,7 +261,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if streamed == Streamed::Corrupt {
             self.quarantine(Finding::Rotten);
         }
-        if self.run_writer.advance(&mut context!(self)) {
+        let may_apply = self.memory.limit_copies(&self.state, &mut self.checkpointer);
+        if self.run_writer.advance(&mut context!(self)) || may_apply {
             self.applier.end_turn();
         }
         if !self.applier.is_replaying() {

@@ -4,6 +4,10 @@
 //! The leader permits this only while the other voters are a working quorum, and another member has
 //! the history. The node then records that it is recovering, stops, and starts again with an empty
 //! log, as after `member rebuild`; see [`crate::recovery`].
+//!
+//! The room is disk space or memory. The leader does not answer a request that it denies, so a node
+//! that lacks only memory installs the snapshot beyond its limit if it is offered once more: the
+//! cluster may need this node for its quorum.
 
 use engine::Engine;
 use engine::disk::Disk;
@@ -19,10 +23,17 @@ use crate::timing::PEER_RESPONSE;
 /// The log files that an empty node needs besides those for the snapshot.
 const SPARE_SLOTS: u64 = 2;
 
+/// How many snapshots in a row a node rejects for lack of memory. Their backoffs take 3 s in total.
+const MEMORY_REJECTIONS_MAX: u32 = 2;
+
 #[derive(Debug, Default)]
 pub(super) struct Discard {
     /// The leader that was asked, and when its answer is too late.
     asked: Option<(NodeId, Micros)>,
+    /// Whether the last request was for memory.
+    lacks_memory: bool,
+    /// The applied index at the last rejection for memory, and the number of those at that index.
+    memory_rejections: (u64, u32),
 }
 
 impl Discard {
@@ -34,14 +45,43 @@ impl Discard {
         leader: NodeId,
         failures: u32,
     ) {
-        let has_data = cx.raft.last_index().0 > 0;
         if failures >= cx.tuning.discard_failures_min
-            && has_data
-            && let Some(link) = cx.peers.link_supporting(leader, SCALE_LEVEL)
+            && let Some(link) = link_for_request(cx, leader)
         {
-            self.asked = Some((leader, cx.deadline(PEER_RESPONSE)));
-            cx.out.send(leader, link, Lane::Bulk, PeerMessage::DiscardRequest);
+            self.send_request(cx, leader, link);
+            self.lacks_memory = false;
         }
+    }
+
+    /// Handles an attempt for which two states do not fit in memory. Returns whether the caller
+    /// must reject the attempt; otherwise it continues.
+    pub(super) fn rejects_for_memory(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        leader: NodeId,
+    ) -> bool {
+        let (applied, (index, count)) = (cx.state.read().applied_index(), self.memory_rejections);
+        let earlier = if index == applied { count } else { 0 };
+        let link = link_for_request(cx, leader).filter(|_| earlier < MEMORY_REJECTIONS_MAX);
+        let Some(link) = link else { return false };
+        self.memory_rejections = (applied, earlier + 1);
+        // After the first rejection, the leader sends the log if it has that. The backoff also lets
+        // the leader notice a voter that became unreachable just as this node returned.
+        if earlier > 0 {
+            self.send_request(cx, leader, link);
+            self.lacks_memory = true;
+        }
+        true
+    }
+
+    fn send_request(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        leader: NodeId,
+        link: Link,
+    ) {
+        self.asked = Some((leader, cx.deadline(PEER_RESPONSE)));
+        cx.out.send(leader, link, Lane::Bulk, PeerMessage::DiscardRequest);
     }
 
     /// Withdraws the request when `leader` begins another attempt, which has not failed yet.
@@ -54,8 +94,8 @@ impl Discard {
         self.ask(cx, leader, 0);
     }
 
-    /// Handles a permit, and returns whether this node should now discard its data. It keeps the
-    /// data if a snapshot of `bytes` would not fit without it either.
+    /// Handles a permit, and returns whether this node should now discard its data. A node that
+    /// lacks disk space keeps the data if a snapshot of `bytes` would not fit without it either.
     pub(super) fn is_permitted(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -63,8 +103,14 @@ impl Discard {
         bytes: u64,
     ) -> bool {
         let is_awaited = self.asked.take().is_some_and(|(id, until)| id == from && cx.now < until);
-        is_awaited && cx.raft.leader() == Some(from) && bytes <= bytes_when_empty(cx.engine)
+        let helps = self.lacks_memory || bytes <= bytes_when_empty(cx.engine);
+        is_awaited && cx.raft.leader() == Some(from) && helps
     }
+}
+
+/// Returns the link to `leader`, if this node has data to discard and `leader` can permit that.
+fn link_for_request(cx: &Context<'_, impl Disk, impl Outbox>, leader: NodeId) -> Option<Link> {
+    cx.peers.link_supporting(leader, SCALE_LEVEL).filter(|_| cx.raft.last_index().0 > 0)
 }
 
 /// Permits `peer` to discard its data if the other voters can do without its log.

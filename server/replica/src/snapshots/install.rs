@@ -13,6 +13,7 @@ use super::receiver::{Attempt, Progress, ReceivedChunk, Receiver, lack_of_room};
 use crate::checkpointer::newest_checkpoint;
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::memory::MemoryBudget;
 use crate::peer_message::PeerMessage;
 use crate::timing::STALLED_TRANSFER;
 
@@ -56,6 +57,39 @@ impl SnapshotTransfer {
             .receiver_from(from, send)
             .map(|receiver| receiver.chunk(cx.engine, cx.worker, chunk));
         self.handle_progress(cx, progress);
+    }
+
+    /// Estimates the memory of the incoming state; 0 without one.
+    pub(crate) fn incoming_bytes(&self) -> u64 {
+        self.receiver.as_ref().map_or(0, Receiver::memory_bytes)
+    }
+
+    /// Fails the install if the incoming state does not fit in memory beside the current one, and
+    /// this node may still get the log or a permit to discard its data. Must follow each chunk.
+    pub(crate) fn check_memory(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        memory: &MemoryBudget,
+    ) {
+        let Some(Attempt { from, .. }) = self.receiver.as_ref().and_then(|it| it.attempt) else {
+            return;
+        };
+        let (own_bytes, incoming_bytes) =
+            (cx.state.read().memory_bytes().total(), self.incoming_bytes());
+        if memory.is_short_for_snapshot(own_bytes, incoming_bytes)
+            && self.discard.rejects_for_memory(cx, from)
+        {
+            tracing::warn!(
+                %from,
+                own_bytes,
+                incoming_bytes,
+                "no memory for a snapshot beside this node's state: the node catches up from the \
+                 log if it can, or discards its old data if the other voters form a quorum, or else \
+                 exceeds its memory limit; raise --memory-max or the memory limit to avoid this"
+            );
+            self.backoff.begin(cx.now);
+            self.fail_install(cx);
+        }
     }
 
     /// Fails the install if its sender has aborted the transfer.

@@ -193,6 +193,16 @@ impl Receiver {
         self.offset
     }
 
+    /// Estimates the memory that the incoming state will use at least.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        match &self.phase {
+            Phase::Receiving { .. } | Phase::Placing | Phase::Over => self.body.memory_bytes(),
+            Phase::Beginning(state, ..) | Phase::Writing(state, _) | Phase::Finishing(state) => {
+                state.memory_bytes().total()
+            }
+        }
+    }
+
     /// Whether the download can pause until a sender resumes it. It cannot once the receiver has
     /// assembled the state for its checkpoint.
     pub(crate) fn can_wait(&self) -> bool {
@@ -278,7 +288,7 @@ impl Receiver {
             return Progress::NoRoom("no free log file for the snapshot's values".to_owned());
         }
         match std::mem::replace(&mut self.phase, Phase::Over) {
-            Phase::Receiving { is_requested: false } if self.batches.len() <= BATCHES_MAX => {
+            Phase::Receiving { is_requested: false } if self.may_pull() => {
                 self.phase = Phase::Receiving { is_requested: true };
                 return Progress::Pull(self.offset);
             }
@@ -304,6 +314,11 @@ impl Receiver {
             | Phase::Over) => self.phase = phase,
         }
         Progress::Wait
+    }
+
+    /// Whether the disk keeps up with the received values, and with the records behind them.
+    fn may_pull(&self) -> bool {
+        self.batches.len() <= BATCHES_MAX && !self.body.is_backlogged()
     }
 
     fn restore(&mut self) -> Result<State, String> {
@@ -357,9 +372,7 @@ impl Receiver {
         let is_persisting = self.resume.is_busy(engine);
         match &self.phase {
             Phase::Receiving { .. } | Phase::Placing if self.attempt.is_none() => is_persisting,
-            Phase::Receiving { is_requested } => {
-                !is_requested && self.batches.len() <= BATCHES_MAX || is_persisting
-            }
+            Phase::Receiving { is_requested } => !is_requested && self.may_pull() || is_persisting,
             Phase::Placing => self.batches.is_empty() || is_persisting,
             Phase::Writing(_, encoder) => encoder.is_busy(engine, |_| true),
             // These phases wait for an engine event, which wakes the loop.
@@ -414,6 +427,32 @@ mod tests {
         assert_eq!(receiver.chunk(&mut node.engine, &node.worker, chunk), Progress::Wait);
         assert_eq!(receiver.batches.len(), 3);
         receiver
+    }
+
+    /// Regression: all records behind one large value stayed queued until the snapshot ended.
+    #[test]
+    fn records_behind_a_large_value_end_its_batch_and_pause_the_download() {
+        let (mut node, mut sender) = (Fixture::follower(), Node::new());
+        sender.outcome(Origin::NONE, put("config", &"x".repeat(100)));
+        for number in 0..2_000 {
+            sender.outcome(Origin::NONE, put(&format!("orders/{number:04}"), "small"));
+        }
+        let last = LogId { term: Term(1), index: LogIndex(sender.state.applied_index()) };
+        let meta = SnapshotMeta { last, membership: node.raft.membership().clone() };
+        let mut body = Vec::new();
+        encode_head(&meta, &mut body);
+        body.extend(snapshot(&sender));
+        let mut receiver = Receiver::new(meta, 4_096);
+        receiver.attempt = Some(Attempt { id: InstallId(1), from: NodeId(2), send: SendId(1) });
+        let paused_after = body.chunks(1_000).position(|bytes| {
+            let (offset, total) = (receiver.offset(), body.len() as u64);
+            let chunk = ReceivedChunk { offset, total, bytes: Bytes::copy_from_slice(bytes) };
+            receiver.chunk(&mut node.engine, &node.worker, chunk) == Progress::Wait
+        });
+        assert!(paused_after < Some(20), "after {paused_after:?} chunks");
+        receiver.placed(receiver.batches[0], Location::new(1, 4096));
+        let offset = receiver.offset();
+        assert_eq!(receiver.advance(&mut node.engine, &node.worker), Progress::Pull(offset));
     }
 
     #[test]

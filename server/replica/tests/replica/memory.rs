@@ -1,9 +1,9 @@
-//! A leader whose keys approach its memory limit.
+//! Nodes whose keys approach their memory limit.
 
 use bytes::Bytes;
 use protocol::{ErrorCode, Operation};
-use replica::{Answer, MemoryLimits};
-use state::{Command, HISTORY_LEVEL, Outcome, State, encode_operations};
+use replica::{Answer, MemoryLimits, ReplicaError};
+use state::{Command, HISTORY_LEVEL, Origin, Outcome, State, encode_operations};
 
 use crate::cluster::Cluster;
 
@@ -71,4 +71,112 @@ fn delete_of_all_keys_of_a_full_cluster_is_purged_only_as_fast_as_it_is_freed() 
         ((1..=3).filter(|id| cluster.read(*id, is_freed)).count() == 3).then_some(())
     });
     cluster.assert_converges();
+}
+
+/// The state may use 2 MiB, and the copies of a checkpoint another 512 KiB.
+const COPY_LIMITS: MemoryLimits = MemoryLimits::strict(4 << 20);
+
+fn put_all(numbers: impl Iterator<Item = u32>) -> Command {
+    let puts: Vec<_> = numbers.map(|it| Operation::put(format!("key/{it:05}"), "")).collect();
+    Command::Transaction { operations: encode_operations(&puts) }
+}
+
+/// Writes 40 kB of log, and adds nothing to the state.
+fn pad(cluster: &mut Cluster, leader: u64) {
+    assert!(crate::space::put(cluster, leader, 0));
+}
+
+/// Returns a cluster with this many thousands of small keys, and its leader. A thousand take about
+/// 120 KiB.
+fn with_small_keys(thousands: u32) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led_with(|settings| {
+        (settings.memory, settings.checkpoint_interval_bytes) = (COPY_LIMITS, 1 << 20);
+    });
+    cluster.await_state(leader, |state| state.level() >= state::FEED_LEVEL);
+    for first in (0..thousands).map(|it| it * 1_000) {
+        let answer = cluster.execute(leader, &put_all(first..first + 1_000));
+        assert!(matches!(answer, Answer::Outcome(_)), "{answer:?}");
+    }
+    let revision = cluster.read(leader, State::revision);
+    cluster.propose_freeing(leader, &Command::Compact { revision, by_leader: false });
+    (1..=3).for_each(|id| cluster.await_state(id, |it| it.oldest_revision() >= revision));
+    (cluster, leader)
+}
+
+/// Isolates a follower until it needs a snapshot, and returns it.
+fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
+    let follower = leader % 3 + 1;
+    cluster.isolate(follower);
+    let needed = cluster.node(follower).raft().last_index();
+    while cluster.node(leader).raft().log_start().index <= needed {
+        pad(cluster, leader);
+    }
+    follower
+}
+
+fn await_catch_up(cluster: &mut Cluster, leader: u64, follower: u64) {
+    let revision = cluster.read(leader, State::revision);
+    cluster.await_state(follower, |state| state.revision() >= revision);
+}
+
+/// Regression: the follower built a second state beside its own, far beyond its memory limit.
+#[test]
+fn follower_discards_its_state_if_two_do_not_fit_in_memory() {
+    let (mut cluster, leader) = with_small_keys(12);
+    let follower = leave_behind(&mut cluster, leader);
+    let revision = cluster.read(follower, State::revision);
+    cluster.reconnect(follower);
+    let ended = cluster.run_until(|cluster| {
+        assert_eq!(cluster.read(follower, State::revision), revision, "it had two states");
+        cluster.node(follower).ended().err()
+    });
+    assert!(matches!(ended, ReplicaError::Discarding), "{ended}");
+    cluster.restart(follower);
+    await_catch_up(&mut cluster, leader, follower);
+    assert!(cluster.node(follower).ended().is_ok());
+}
+
+#[test]
+fn follower_keeps_its_state_if_two_fit_in_memory() {
+    let (mut cluster, leader) = with_small_keys(4);
+    let follower = leave_behind(&mut cluster, leader);
+    cluster.reconnect(follower);
+    await_catch_up(&mut cluster, leader, follower);
+    assert_eq!(cluster.node(follower).outbox().installs_begun(), 1);
+}
+
+#[test]
+fn follower_that_the_quorum_needs_installs_a_snapshot_beyond_its_memory_limit() {
+    let (mut cluster, leader) = with_small_keys(12);
+    let follower = leave_behind(&mut cluster, leader);
+    cluster.isolate(follower % 3 + 1);
+    cluster.reconnect(follower);
+    await_catch_up(&mut cluster, leader, follower);
+    assert!(cluster.node(follower).ended().is_ok());
+    assert_eq!(cluster.node(follower).outbox().installs_begun(), 3);
+}
+
+/// Regression: writes during a checkpoint copied the index, whatever memory was left.
+#[test]
+fn applying_waits_for_a_checkpoint_whose_copies_fill_the_free_memory() {
+    let (mut cluster, leader) = with_small_keys(15);
+    // The leader's worker stops, so its next checkpoint keeps the whole view.
+    let jobs = cluster.node(leader).take_jobs();
+    while cluster.read(leader, State::copied_bytes) == 0 {
+        pad(&mut cluster, leader);
+    }
+    let free_bytes = COPY_LIMITS.state_bytes_max() + (512 << 10)
+        - cluster.read(leader, |state| state.memory_bytes().keys);
+    // Each write is an entry of its own, and copies another leaf.
+    let mut last = 0;
+    for number in (0..15_000).step_by(50) {
+        last = cluster.propose(leader, Origin::NONE, &put_all(number..=number));
+        cluster.step();
+    }
+    cluster.advance(100);
+    let copied_bytes = cluster.read(leader, State::copied_bytes);
+    assert!((free_bytes / 4..free_bytes).contains(&copied_bytes), "{copied_bytes} of {free_bytes}");
+    cluster.resume_jobs(jobs);
+    assert!(matches!(cluster.answer(leader, last), Answer::Outcome(_)));
+    cluster.await_state(leader, |state| state.copied_bytes() == 0);
 }

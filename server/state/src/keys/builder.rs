@@ -77,6 +77,13 @@ impl KeysBuilder {
         Ok(())
     }
 
+    /// Estimates the heap bytes of an index of `len` keys that begins with the keys so far. The
+    /// others count only with their part of the tree.
+    pub(crate) fn memory_bytes(&self, len: u64) -> u64 {
+        let beside_tree = self.expiry_index.memory_bytes() + self.totals.inline_bytes;
+        self.tree.memory_bytes(len).saturating_add(beside_tree)
+    }
+
     /// Returns the keys, and the hash sum of those modified at or after `recent_from`.
     pub(crate) fn finish(self) -> (Keys, u128) {
         let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;

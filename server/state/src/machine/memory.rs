@@ -1,7 +1,8 @@
 //! Estimates the heap that the state uses, from counts and maintained totals.
 //!
 //! The estimate is node-local and never affects the result of a command. It excludes the old tree
-//! nodes that a checkpoint, a snapshot or a large delete retains while it runs.
+//! nodes that a checkpoint, a snapshot or a large delete retains while it runs; a checkpoint's are
+//! [counted separately](State::copied_bytes).
 
 use super::State;
 use crate::history::History;
@@ -35,5 +36,16 @@ impl State {
                 + self.locks.memory_bytes().max(released)
                 + self.runs.memory_bytes(),
         }
+    }
+
+    /// Starts to count [`State::copied_bytes`] from 0 when a view opens, or stops.
+    pub fn count_copies(&mut self, is_on: bool) {
+        self.store.keys.count_copies(is_on);
+    }
+
+    /// Estimates how much of the key index writes have copied because a view shared it. The view
+    /// [frees](crate::View::freed_bytes) the originals as it is encoded.
+    pub fn copied_bytes(&self) -> u64 {
+        self.store.keys.copied_bytes()
     }
 }

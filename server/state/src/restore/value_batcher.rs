@@ -2,7 +2,8 @@
 //! log.
 //!
 //! An item must wait until its value has been written. All later records queue behind it, so
-//! records are added to the state in arrival order.
+//! records are added to the state in arrival order. A batch therefore also ends once the records
+//! behind its first value take as much memory as a full batch.
 
 use std::collections::VecDeque;
 
@@ -17,6 +18,9 @@ use crate::item::{INLINE_BYTES_MAX, Item};
 use crate::snapshot::records::{Framing, Kind, Problem};
 use crate::value::ValueRef;
 
+/// The queue is backlogged once its records take as much memory as this many full batches.
+const BACKLOG_BATCHES: usize = 4;
+
 pub(super) struct ValueBatcher {
     batch_bytes_max: usize,
     /// The batch of values that is being filled. `number` counts the batches before it.
@@ -29,6 +33,9 @@ pub(super) struct ValueBatcher {
     /// The records that are not yet added to the state, in arrival order. The first one is waiting
     /// for its value to be written to the log.
     waiting: VecDeque<Waiting>,
+    /// The memory of the records in `waiting`, and of those from the first value in `batch` on.
+    waiting_bytes: usize,
+    batch_record_bytes: usize,
     pub(super) received: ReceivedPrefix,
     /// Whether the current input replays records that were received before a restart.
     pub(super) is_resuming: bool,
@@ -52,6 +59,20 @@ struct Waiting {
     value: Option<(u64, usize)>,
 }
 
+impl Ready {
+    /// Estimates the memory of the record in the queue.
+    fn queued_bytes(&self) -> usize {
+        let heap_bytes = match self {
+            Ready::Item(_, key, item) => {
+                let value_bytes = item.value.bytes() as usize;
+                key.as_slice().len() + if value_bytes > INLINE_BYTES_MAX { 0 } else { value_bytes }
+            }
+            Ready::RevisionMeta(_) => 0,
+        };
+        size_of::<Waiting>() + heap_bytes
+    }
+}
+
 impl ValueBatcher {
     pub(super) fn new(batch_bytes_max: usize) -> ValueBatcher {
         ValueBatcher {
@@ -61,6 +82,8 @@ impl ValueBatcher {
             full: VecDeque::new(),
             placed: 0,
             waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            batch_record_bytes: 0,
             received: ReceivedPrefix::default(),
             is_resuming: false,
             reusable: None,
@@ -70,6 +93,16 @@ impl ValueBatcher {
 
     pub(super) fn is_done(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// Whether the input should pause. A batch is then waiting for its location.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.placed < self.number && self.waiting_bytes / BACKLOG_BATCHES > self.batch_bytes_max
+    }
+
+    /// Estimates the heap bytes of the queue and of the progress that is not saved yet.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (self.waiting_bytes + self.batch.len() + self.received.bytes.len()) as u64
     }
 
     /// Queues an item, and appends its value to the current batch if it is large.
@@ -83,12 +116,24 @@ impl ValueBatcher {
         let checksum = item.value.checksum();
         let is_long = value.len() > INLINE_BYTES_MAX;
         let value = is_long.then(|| self.add_value(key, value, checksum));
-        self.waiting.push_back(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
+        self.queue(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
         Ok(())
     }
 
     pub(super) fn add_revision_meta(&mut self, meta: RevisionMeta) {
-        self.waiting.push_back(Waiting { ready: Ready::RevisionMeta(meta), value: None });
+        self.queue(Waiting { ready: Ready::RevisionMeta(meta), value: None });
+    }
+
+    fn queue(&mut self, waiting: Waiting) {
+        let bytes = waiting.ready.queued_bytes();
+        self.waiting.push_back(waiting);
+        self.waiting_bytes += bytes;
+        if !self.batch.is_empty() {
+            self.batch_record_bytes += bytes;
+            if self.batch_record_bytes > self.batch_bytes_max {
+                self.end_batch();
+            }
+        }
     }
 
     /// Appends a value to the current batch. Returns the batch number and the offset of the key in
@@ -104,7 +149,7 @@ impl ValueBatcher {
     pub(super) fn end_batch(&mut self) {
         if !self.batch.is_empty() {
             self.full.push_back(std::mem::take(&mut self.batch));
-            self.number += 1;
+            (self.number, self.batch_record_bytes) = (self.number + 1, 0);
         }
     }
 
@@ -125,6 +170,7 @@ impl ValueBatcher {
     /// Dequeues the next record, unless its value has not been written to the log yet.
     pub(super) fn next(&mut self, framing: Framing) -> Option<Ready> {
         let waiting = self.waiting.pop_front_if(|waiting| waiting.value.is_none())?;
+        self.waiting_bytes -= waiting.ready.queued_bytes();
         match &waiting.ready {
             Ready::Item(kind, key, item) => {
                 self.received.add_item(framing, *kind, key.as_slice(), item);
