@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | A bulk writer | Request holding, and the limit of the write queue | Its writes keep their order |
 //! | A bulk reader | Admission control | |
-//! | A filler | The leader's memory limit | The state stays near that limit, and deletes pass |
+//! | A filler | The leader's memory limit | The state stays near that limit, and only growth is rejected |
 //! | A quiet client | | No queue rejects it |
 //! | Two [etcd clients](etcd) | The client memory | See there |
 //!
@@ -56,12 +56,26 @@ struct BulkWriter {
     revisions: BTreeMap<u64, u64>,
 }
 
-/// On the leader, adds keys until they are rejected, and then deletes them all.
+/// On the leader, adds keys until they are rejected, overwrites one, and then deletes them all.
 struct Filler {
-    /// Remembers whether a request is the delete.
-    client: ServiceClient<bool>,
-    must_delete: bool,
+    client: ServiceClient<Filling>,
+    step: Step,
     resume_us: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Add,
+    Overwrite,
+    Delete,
+}
+
+/// A request of the filler.
+enum Filling {
+    Add,
+    /// The key, and the term in which this node sent the request.
+    Overwrite(Vec<u8>, u64),
+    Delete,
 }
 
 impl Overload {
@@ -77,7 +91,7 @@ impl Overload {
             reader: ServiceClient::new(service, random.split()),
             read_at_us: 0,
             etcd_at_us: 0,
-            filler: Filler { client: filler, must_delete: false, resume_us: 0 },
+            filler: Filler { client: filler, step: Step::Add, resume_us: 0 },
             quiet: ServiceClient::new(service, random.split()),
             etcd: [Manner::Greedy, Manner::Quiet].map(|it| EtcdClient::new(it, random.split())),
         }
@@ -177,24 +191,42 @@ impl Filler {
             if keys * FILLER_KEY_BYTES as u64 > STATE_BYTES_MAX * 3 / 2 {
                 return Err(format!("{keys} keys exceed the leader's memory limit"));
             }
-            if self.must_delete || ctx.faults_stopped && keys > 0 {
+            let first = service
+                .state()
+                .read()
+                .scan(&start, end.as_deref())
+                .next()
+                .map(|(key, _)| key.to_vec());
+            if let Some(key) = first.filter(|_| self.step == Step::Overwrite) {
+                self.client.send(put(key.clone(), 0), Filling::Overwrite(key, service.term()));
+                self.step = Step::Delete;
+            } else if self.step != Step::Add || ctx.faults_stopped && keys > 0 {
                 let range = KeyRange { start, end };
-                self.client.send(Request::DeleteRange { origin: Origin::NONE, range }, true);
+                self.client
+                    .send(Request::DeleteRange { origin: Origin::NONE, range }, Filling::Delete);
             } else if !ctx.faults_stopped {
                 let key = format!("{FILLER_PREFIX}{:x}", self.client.random.number());
-                self.client.send(put(format!("{key:FILLER_KEY_BYTES$}"), 0), false);
+                self.client.send(put(format!("{key:FILLER_KEY_BYTES$}"), 0), Filling::Add);
             }
         }
-        while let Some((is_delete, result)) = self.client.poll_result() {
+        while let Some((request, result)) = self.client.poll_result() {
             ctx.counters.count_op("filler", outcome(&result));
-            match (is_delete, outcome(&result)) {
-                (true, "no-memory") => return Err(format!("a delete was rejected: {result:?}")),
-                (true, "done") => {
-                    self.must_delete = false;
+            match (request, outcome(&result)) {
+                (Filling::Delete, "no-memory") => {
+                    return Err(format!("a delete was rejected: {result:?}"));
+                }
+                // The filler of another process may have deleted the key.
+                (Filling::Overwrite(key, term), "no-memory")
+                    if term == service.term() && service.state().read().get(&key).is_some() =>
+                {
+                    return Err(format!("an overwrite of equal size was rejected: {result:?}"));
+                }
+                (Filling::Delete, "done") => {
+                    self.step = Step::Add;
                     self.resume_us = now_us + self.client.random.below(4_000_000);
                 }
-                (false, "no-memory") => {
-                    self.must_delete = true;
+                (Filling::Add, "no-memory") => {
+                    self.step = Step::Overwrite;
                     self.resume_us = now_us + self.client.random.below(500_000);
                 }
                 _ => {}
