@@ -33,6 +33,7 @@ pub struct Cluster {
     now_us: Arc<AtomicU64>,
     /// An empty buffer, reused for the inputs of each event-loop iteration.
     inputs: Vec<Input>,
+    feed_reads: usize,
 }
 
 /// An outbox that delivers to clients, and collects peer messages.
@@ -83,6 +84,7 @@ impl Cluster {
             is_hub_paused: false,
             now_us: Arc::default(),
             inputs: Vec::new(),
+            feed_reads: 0,
         };
         (1..=count).for_each(|id| cluster.start_node(id, limits, budget_bytes));
         cluster.reconnect();
@@ -145,6 +147,11 @@ impl Cluster {
         self.nodes.snapshots_sent()
     }
 
+    /// The number of disk reads that watches have requested from the feed.
+    pub fn feed_reads(&self) -> usize {
+        self.feed_reads
+    }
+
     /// The memory budget of a node's clients.
     pub fn budget(&self, id: u64) -> &Budget {
         &self.service(id).budget
@@ -187,6 +194,8 @@ impl Cluster {
                 service.clients.begin_close(Closing::Stopped);
             } else {
                 service.inbox.take(&mut self.inputs);
+                let is_feed_read = |input: &&Input| matches!(input, Input::FetchFeed { .. });
+                self.feed_reads += self.inputs.iter().filter(is_feed_read).count();
                 self.nodes.inputs(*id).append(&mut self.inputs);
             }
         }

@@ -32,6 +32,7 @@ use directory::Runs;
 use run::EncodedRun;
 use unwritten::Unwritten;
 
+mod ahead;
 pub(crate) mod directory;
 pub(crate) mod run;
 pub(crate) mod unwritten;

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use engine::Reader;
-use engine::ValueRequest;
 use protocol::{Error, Operation, Tally, Watch};
 use raft::Micros;
 use state::State;
@@ -14,6 +13,7 @@ use crate::clients::Closing;
 use crate::limits::admission::Claim;
 use crate::queue::WatchKey;
 use crate::read::{Fetch, KvQuery, Query};
+use crate::watch::RunRead;
 
 /// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,7 +88,7 @@ pub(super) enum Slot {
     /// A read whose values come from disk.
     Fetch { waiter: Waiter, fetch: Box<Fetch> },
     /// A watch that waits for a run of the feed, with the memory that is reserved for its page.
-    Run { key: WatchKey, run: Box<ValueRequest>, bytes: usize },
+    Run { key: WatchKey, run: Arc<RunRead>, bytes: usize },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
     /// A local watch that is opened once this node has caught up with the leader.

@@ -28,6 +28,7 @@ use crate::read::{
     watch_cost,
 };
 use crate::service::shutting_down;
+use crate::watch::{Advance, Overlap, RunRead};
 use crate::write::hide_reserved_keys;
 
 /// A watch that lags by more than this many revisions keeps reading instead of waiting for new
@@ -43,6 +44,15 @@ const STREAM_BATCH_BYTES: usize = 64 << 10;
 /// The size at which a page from the feed takes no further revision. Each page reads its run again,
 /// so it is larger than [`STREAM_BATCH_BYTES`].
 const FEED_PAGE_BYTES: usize = 512 << 10;
+
+/// What a watch has just received from the feed.
+#[derive(Clone, Copy)]
+enum Fetched<'a> {
+    Nothing,
+    /// A read has ended, and has left at most a summary.
+    Summary,
+    Run(&'a ValueRequest, &'a Run),
+}
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Opens a watch stream.
@@ -252,7 +262,7 @@ impl<S: ReplySink> Dispatcher<S> {
             && self.may_serve_watch()
             && let Some(key) = self.cursors.pop_ready()
         {
-            self.read_watch(key, None);
+            self.read_watch(key, Fetched::Nothing);
             self.account(self.input_bytes);
             let is_done = self.out.unwritten_bytes() >= batch_end || self.read_budget.is_spent();
             self.is_unfinished |= is_done && self.may_serve_watch();
@@ -307,33 +317,45 @@ impl<S: ReplySink> Dispatcher<S> {
         self.finish_watch_read(key, reply);
     }
 
-    /// Continues a watch with the run that `request` has read. `bytes` were reserved for it.
+    /// Continues a watch with the result of `read`, for which `bytes` were reserved.
     pub(super) fn finish_run_fetch(
         &mut self,
         key: WatchKey,
-        request: &ValueRequest,
+        read: &RunRead,
         bytes: usize,
         answer: Answer,
     ) {
         self.watch_output.fetching_bytes -= bytes;
-        let run = fetched_values(answer).and_then(|mut values| {
-            let bytes = values.pop().and_then(Result::ok).expect("a failed read is an error");
-            Run::decode(bytes)
-                .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))
-        });
-        match run {
-            Ok(run) => self.read_watch(key, Some((request, &run))),
+        let Some(cursor) = self.cursors.get_mut(key) else { return };
+        let (range, summaries) = (&cursor.watch.range, &self.service.clients.watches.summaries);
+        // Another watch may have summarized the run meanwhile.
+        let overlap = summaries.overlap(read, range);
+        if overlap == Overlap::None || overlap == Overlap::Likely && read.is_ahead {
+            return self.read_watch(key, Fetched::Summary);
+        }
+        match decode_run(answer) {
+            Ok(run) => {
+                // A watch that has events in every run, such as a backup, pays for no summary.
+                let is_quiet =
+                    || !run.changes_after(run.start()).any(|it| range.contains(&it.key.bytes()));
+                if overlap == Overlap::Unknown && (read.is_ahead || is_quiet()) {
+                    summaries.insert(read, &run);
+                }
+                self.read_watch(key, Fetched::Run(&read.request, &run));
+            }
+            // The watch must first deliver the events that precede the unreadable run.
+            Err(_) if read.is_ahead => self.read_watch(key, Fetched::Summary),
             Err(error) => self.interrupt_watch(key, error),
         }
     }
 
-    /// Reads the run that a watch needs. The state must still be locked.
-    fn fetch_run(&mut self, key: WatchKey, run: ValueRequest, page_bytes: usize) {
-        let bytes = run.value_bytes as usize + page_bytes;
+    /// Reads a run for a watch. The state must still be locked.
+    fn fetch_run(&mut self, key: WatchKey, read: Arc<RunRead>, page_bytes: usize) {
+        let bytes = read.request.value_bytes as usize + page_bytes;
         self.watch_output.fetching_bytes += bytes;
-        let (pin, wanted, run) =
-            (self.service.replica.reader.pin(), vec![run.clone()], Box::new(run));
-        let reply_to = self.register(Slot::Run { key, run: run.clone(), bytes });
+        let pin = self.service.replica.reader.pin();
+        let (wanted, run) = (vec![read.request.clone()], Box::new(read.request.clone()));
+        let reply_to = self.register(Slot::Run { key, run: read, bytes });
         self.inputs.push(Input::FetchFeed { reply_to, run, wanted, pin });
     }
 
@@ -352,8 +374,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Reads a watch's next page. `fetched` is the run that the watch has waited for, if any.
-    fn read_watch(&mut self, key: WatchKey, fetched: Option<(&ValueRequest, &Run)>) {
+    /// Reads a watch's next page.
+    fn read_watch(&mut self, key: WatchKey, fetched: Fetched<'_>) {
         let service = Arc::clone(&self.service);
         let state = service.replica.read_state();
         let limit = self.cursors.delivery_limit(key);
@@ -392,12 +414,21 @@ impl<S: ReplySink> Dispatcher<S> {
         let page_bytes = FEED_PAGE_BYTES.min(bytes_max);
         let step = match (&run, fetched) {
             (Ok(None), _) => view.read_events(&watch, PageEnd { revision: until, bytes }, policy),
-            (Ok(Some(request)), Some((read, run))) if request == read => {
+            (Ok(Some(request)), Fetched::Run(read, run)) if request == read => {
                 // A wakeup's revision may be behind a watch that has fallen out of the window.
                 let end = PageEnd { revision: limit, bytes: page_bytes };
                 view.read_run_events(&watch, run, end, policy)
             }
-            (Ok(Some(request)), _) => return self.fetch_run(key, request.clone(), page_bytes),
+            (Ok(Some(_)), _) => {
+                // A watch reads ahead only once per position, so it advances whatever others do.
+                let may_read_ahead = matches!(fetched, Fetched::Nothing);
+                let (summaries, after) =
+                    (&service.clients.watches.summaries, after.unwrap_or_default());
+                match summaries.advance(state.feed(), after, &watch.range, may_read_ahead) {
+                    Advance::Skip(end) => view.skip_runs(&watch, end.min(limit.into()), policy),
+                    Advance::Read(read) => return self.fetch_run(key, read, page_bytes),
+                }
+            }
             (Err(error), _) => Err(revision_error(error)),
         };
         self.read_budget.spend(watch_cost(&state, &watch));
@@ -589,4 +620,10 @@ impl<S: ReplySink> Dispatcher<S> {
             self.cursors.unpark(key, matched);
         }
     }
+}
+
+fn decode_run(answer: Answer) -> Result<Run, Error> {
+    let bytes = fetched_values(answer)?.pop().and_then(Result::ok);
+    Run::decode(bytes.expect("a failed read is an error"))
+        .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))
 }

@@ -196,19 +196,40 @@ impl View<'_> {
         check_quarantine(self.state)?;
         let (after, reading) =
             (watch.after.unwrap_or_default(), Reading { watch, policy, run: Some(run) });
-        let Collected { events, page, stopped_at } =
+        let collected =
             self.collect_events(reading, after, end).map_err(|error| revision_error(&error))?;
-        let upto = stopped_at.unwrap_or(run.end().min(end.revision.into()).max(after));
+        Ok(self.finish_run_page(watch, collected, run.end().min(end.revision.into()), policy))
+    }
+
+    /// Like [`View::read_run_events`], for runs that are known to have no events up to `end`.
+    pub(crate) fn skip_runs(
+        &self,
+        watch: &Watch,
+        end: ChangePosition,
+        policy: WatchPolicy,
+    ) -> Result<Step<Events>, Error> {
+        check_quarantine(self.state)?;
+        let nothing = Collected { events: Vec::new(), page: Page::new(0), stopped_at: None };
+        Ok(self.finish_run_page(watch, nothing, end, policy))
+    }
+
+    /// Completes a page from the feed, which ends at `end` unless its collection stopped earlier.
+    fn finish_run_page(
+        &self,
+        watch: &Watch,
+        Collected { events, page, stopped_at }: Collected,
+        end: ChangePosition,
+        policy: WatchPolicy,
+    ) -> Step<Events> {
+        let after = watch.after.unwrap_or_default();
+        let upto = stopped_at.unwrap_or(end.max(after));
         // A waiting native watch gets a page even without events, because a scan of a long feed
         // could outlast its request. Without `wait`, an empty page would mean "caught up".
         let needs_page = if policy == WatchPolicy::Local { after.changes > 0 } else { watch.wait };
         if events.is_empty() && !needs_page {
-            return Ok(Step::Unfinished(Query::Watch(Watch {
-                after: Some(upto),
-                ..watch.clone()
-            })));
+            return Step::Unfinished(Query::Watch(Watch { after: Some(upto), ..watch.clone() }));
         }
-        Ok(self.finish(page, Response::Events { upto, events, more: true }).map(Events::Page))
+        self.finish(page, Response::Events { upto, events, more: true }).map(Events::Page)
     }
 
     /// Collects the watch's events after the position `after`, up to `end`. Stops at a revision

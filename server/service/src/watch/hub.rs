@@ -21,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use super::feed::{ChangeFeed, Handover, Matching};
 use super::page_cache::PageCache;
 use super::range_matcher::{Parked, RangeMatcher};
+use super::run_summaries::RunSummaries;
 use super::znode_matcher::ZnodeMatcher;
 use crate::api::watch_policy::WatchPolicy;
 use crate::queue::{ClientQueue, WatchKey};
@@ -57,13 +58,15 @@ pub(crate) struct WatchHub {
     notified: Notify,
     /// One cache per [`WatchPolicy`], which determines the format of events.
     pages: [PageCache; WatchPolicy::ALL.len()],
+    pub(crate) summaries: RunSummaries,
 }
 
 impl WatchHub {
-    /// Sizes the page caches and the event queues for a client budget of `budget_bytes`.
+    /// Sizes the caches and the event queues for a client budget of `budget_bytes`.
     pub(crate) fn limit_memory(&self, budget_bytes: u64) {
         let bytes = usize::try_from(budget_bytes).unwrap_or(usize::MAX);
         self.pages.iter().for_each(|pages| pages.limit(bytes / 32));
+        self.summaries.limit(bytes / 16);
         self.znodes.limit_events(bytes / 4);
     }
 

@@ -17,6 +17,7 @@ mod native_reads;
 mod outdated_access;
 mod quotas;
 mod restoring;
+mod resumed_watches;
 mod sessions;
 mod staleness;
 mod watches;
