@@ -20,6 +20,7 @@ pub mod buffer;
 #[cfg(test)]
 mod contract;
 mod data_dir;
+mod descriptors;
 pub(crate) mod encrypted;
 mod expected;
 mod file_system;

@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
-use rustix::process::{Resource, getrlimit};
 
+use super::descriptors::LogFiles;
 use super::expected::{ExpectedFiles, inode_of};
 use super::file_system::{self, DurableBy, FileSystem};
-use super::health::{Health, Shortage};
+use super::health::{Health, LastShortage, Shortage};
 use super::overwrite_reserve::{OverwriteReserve, RESERVE_NAME};
 use super::{FileId, Op, OpenMode, path};
 use crate::buffer::AlignedBuf;
@@ -32,10 +32,6 @@ pub(super) const DIR_FLAGS: OFlags =
 /// The maximum number of retries after EINTR or EAGAIN, after which the error is returned. Syncs
 /// are never retried.
 pub(super) const RETRIES_MAX: u32 = 1_000;
-
-/// The log files leave an eighth of the limit on open files, but at least this many, for
-/// checkpoints, peers and clients.
-const SPARE_DESCRIPTORS_MIN: u64 = 64;
 
 /// Whether a backend goes through the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -58,12 +54,14 @@ pub(super) struct DataDir {
     pub(super) path: PathBuf,
     pub(super) expected: ExpectedFiles,
     pub(super) reserve: OverwriteReserve,
+    pub(super) log_files: LogFiles,
     /// The directories that have been synced. They stay open, so that a later sync cannot fail for
     /// lack of a descriptor.
     directories: Mutex<BTreeMap<String, Arc<OwnedFd>>>,
     is_missing_files: AtomicBool,
-    lacks_inodes: AtomicBool,
-    lacks_descriptors: AtomicBool,
+    /// What the last new log file lacked. A checkpoint that succeeds does not end that shortage.
+    log_shortage: LastShortage,
+    other_shortage: LastShortage,
 }
 
 /// The size of a newly opened file, and how its writes are made durable.
@@ -90,20 +88,19 @@ impl DataDir {
             path: std::path::absolute(dir)?,
             expected: ExpectedFiles::default(),
             reserve: OverwriteReserve::new(),
+            log_files: LogFiles::default(),
             directories: Mutex::default(),
             is_missing_files: AtomicBool::new(false),
-            lacks_inodes: AtomicBool::new(false),
-            lacks_descriptors: AtomicBool::new(false),
+            log_shortage: LastShortage::new(),
+            other_shortage: LastShortage::new(),
         })
     }
 
     pub(super) fn health(&self) -> Health {
-        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        let inodes = is_set(&self.lacks_inodes).then_some(Shortage::Inodes);
         Health {
-            is_missing_files: is_set(&self.is_missing_files),
+            is_missing_files: self.is_missing_files.load(Ordering::Relaxed),
             is_low_for_overwrites: self.reserve.is_low(),
-            shortage: inodes.or(is_set(&self.lacks_descriptors).then_some(Shortage::Descriptors)),
+            shortage: self.other_shortage.get().or(self.log_shortage.get()),
         }
     }
 
@@ -125,7 +122,7 @@ impl DataDir {
     pub(super) fn begin(&self, op: &Op) -> io::Result<()> {
         match op {
             Op::Open { path, mode: mode @ OpenMode::CreateNew }
-                if parent(path) == SLOT_DIR && self.expected.slots_count() >= slots_max() =>
+                if parent(path) == SLOT_DIR && !self.has_descriptor_for_log() =>
             {
                 return Err(self.open_failed(path, *mode, Errno::MFILE));
             }
@@ -133,7 +130,10 @@ impl DataDir {
                 self.expected.begin_change(from);
                 self.expected.begin_change(to);
             }
-            Op::Remove { path } => self.expected.begin_change(path),
+            Op::Remove { path } => {
+                self.expected.begin_change(path);
+                self.shortage_of(path).set(None);
+            }
             Op::Open { .. }
             | Op::Close { .. }
             | Op::Allocate { .. }
@@ -152,8 +152,7 @@ impl DataDir {
         let file_system =
             if stat.st_dev == self.device { self.file_system } else { FileSystem::of(fd)? };
         self.expected.opened(path, file_system.has_stable_inodes().then(|| inode_of(&stat)));
-        self.lacks_inodes.store(false, Ordering::Relaxed);
-        self.lacks_descriptors.store(false, Ordering::Relaxed);
+        self.shortage_of(path).set(None);
         Ok(())
     }
 
@@ -161,10 +160,22 @@ impl DataDir {
     pub(super) fn open_failed(&self, path: &str, mode: OpenMode, errno: Errno) -> io::Error {
         let lacks_inodes = errno == Errno::NOSPC
             && self.directory(parent(path)).is_some_and(file_system::lacks_inodes);
-        self.lacks_inodes.store(lacks_inodes, Ordering::Relaxed);
-        let lacks_descriptors = matches!(errno, Errno::MFILE | Errno::NFILE);
-        self.lacks_descriptors.store(lacks_descriptors, Ordering::Relaxed);
-        open_error(errno, mode)
+        let error = if lacks_inodes {
+            Shortage::Inodes.error(io::ErrorKind::StorageFull, "no inodes are left (`df -i`)")
+        } else {
+            open_error(errno, mode)
+        };
+        self.shortage_of(path).set(Shortage::of(&error));
+        error
+    }
+
+    fn shortage_of(&self, path: &str) -> &LastShortage {
+        if parent(path) == SLOT_DIR { &self.log_shortage } else { &self.other_shortage }
+    }
+
+    fn has_descriptor_for_log(&self) -> bool {
+        let count = self.expected.slots_count();
+        count < self.log_files.count_max(count)
     }
 
     /// Records that `fd` is about to be closed.
@@ -293,12 +304,6 @@ fn parent(path: &str) -> &str {
     path.split_once('/').map_or(".", |(dir, _)| dir)
 }
 
-/// Returns how many log files the process's current limit on open files allows.
-pub(super) fn slots_max() -> u64 {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    limit - (limit / 8).max(SPARE_DESCRIPTORS_MIN).min(limit / 2)
-}
-
 /// Retries `call` after EINTR or EAGAIN, which mean that it had no effect.
 pub(super) fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
     for _ in 0..RETRIES_MAX {
@@ -376,7 +381,7 @@ fn open_error(errno: Errno, mode: OpenMode) -> io::Error {
         OpenMode::CreateNew => io::ErrorKind::QuotaExceeded,
         OpenMode::Existing => io::ErrorKind::Other,
     };
-    io::Error::new(kind, why)
+    Shortage::Descriptors.error(kind, why)
 }
 
 /// The error of an operation on a file that is not open.

@@ -1,5 +1,8 @@
 //! The conditions of a data directory that no completion reports.
 
+use std::io;
+use std::sync::atomic::{AtomicU8, Ordering};
+
 /// Minimum free space where overwrites may consume space: two log files of the default size,
 /// roughly what is written before the file system reclaims overwritten blocks.
 pub(crate) const FREE_BYTES_MIN: u64 = 128 << 20;
@@ -24,6 +27,52 @@ pub enum Shortage {
     Inodes,
     /// The process or the system is at its limit on open files.
     Descriptors,
+}
+
+/// The payload of an I/O error that a [`Shortage`] has caused.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct ShortageError {
+    shortage: Shortage,
+    message: &'static str,
+}
+
+/// An optional [`Shortage`] that threads share.
+#[derive(Debug)]
+pub(crate) struct LastShortage(AtomicU8);
+
+impl Shortage {
+    /// Returns the shortage that `error` was [created](Shortage::error) for.
+    pub(crate) fn of(error: &io::Error) -> Option<Shortage> {
+        Some(error.get_ref()?.downcast_ref::<ShortageError>()?.shortage)
+    }
+
+    pub(super) fn error(self, kind: io::ErrorKind, message: &'static str) -> io::Error {
+        io::Error::new(kind, ShortageError { shortage: self, message })
+    }
+}
+
+impl LastShortage {
+    pub(crate) const fn new() -> LastShortage {
+        LastShortage(AtomicU8::new(0))
+    }
+
+    pub(crate) fn get(&self) -> Option<Shortage> {
+        match self.0.load(Ordering::Relaxed) {
+            0 => None,
+            1 => Some(Shortage::Inodes),
+            _ => Some(Shortage::Descriptors),
+        }
+    }
+
+    pub(crate) fn set(&self, shortage: Option<Shortage>) {
+        let number = match shortage {
+            None => 0,
+            Some(Shortage::Inodes) => 1,
+            Some(Shortage::Descriptors) => 2,
+        };
+        self.0.store(number, Ordering::Relaxed);
+    }
 }
 
 /// Returns whether `free_bytes` is too little for overwrites. A shortage ends only at twice the

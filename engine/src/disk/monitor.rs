@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::data_dir::{self, DataDir};
+use super::data_dir::DataDir;
 use super::overwrite_reserve::ReserveSize;
 use crate::options::Options;
 
@@ -79,7 +79,7 @@ impl Monitor {
         if let (Err(error), false) = (checked, was_failing) {
             notify(Notice::Unchecked(error));
         }
-        let count_max = data_dir::slots_max();
+        let count_max = dir.log_files.count_max(count);
         let had_many_files =
             std::mem::replace(&mut self.has_many_files, count >= count_max / 4 * 3);
         if self.has_many_files && !had_many_files {

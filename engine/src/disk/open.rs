@@ -83,6 +83,12 @@ impl AnyDisk {
         Monitor::new(self.dir(), options)
     }
 
+    /// Keeps the log files from taking the last `count` descriptors of the limit on open files. By
+    /// default, they leave an eighth. Existing log files are always opened.
+    pub fn leave_descriptors(&self, count: u64) {
+        self.dir().log_files.leave(count);
+    }
+
     pub(super) fn dir(&self) -> &Arc<DataDir> {
         on_backend!(self, disk => disk.dir())
     }

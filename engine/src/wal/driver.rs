@@ -64,8 +64,13 @@ impl<D: Disk> State<D> {
 
     /// Returns why the log accepts no entries now.
     pub(super) fn refusal(&self) -> Option<Error> {
-        let is_full = self.engine.lacks_slots();
-        self.failure.clone().or_else(|| self.missing_files()).or(is_full.then_some(Error::Full))
+        let full = || self.engine.lacks_slots().then(|| self.full());
+        self.failure.clone().or_else(|| self.missing_files()).or_else(full)
+    }
+
+    /// Returns the error for a log that cannot grow.
+    pub(super) fn full(&self) -> Error {
+        Error::full(self.engine.health().shortage)
     }
 
     /// Returns an error while files of the log are deleted or moved, which suspends all writes.

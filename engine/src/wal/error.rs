@@ -4,9 +4,14 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
+use crate::disk::health::{LastShortage, Shortage};
 use crate::disk::open::OpenDiskError;
 use crate::keyring::KeyMismatch;
 use crate::{CheckpointError, EngineError, OpenError, ReadError};
+
+/// The cause of this process's latest [`Error::Full`]. Programs match that variant without fields,
+/// so it cannot carry its own.
+static SHORTAGE: LastShortage = LastShortage::new();
 
 /// Why a call of a [`Wal`](super::Wal) failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -19,9 +24,12 @@ pub enum Error {
         /// The place and the kind of the corruption.
         what: String,
     },
-    /// The disk is full, or the log has reached
+    /// The disk has no space or no inodes, the logs of this process have used up their share of
+    /// its open files, or the log has reached
     /// [`space_bytes_max`](super::Options::space_bytes_max). Nothing is lost.
-    #[error("the log is full; take a checkpoint and trim the log, or free disk space")]
+    ///
+    /// The message names the resource that was short when a log of this process was last full.
+    #[error("{}", full_message())]
     Full,
     /// An I/O operation failed. After a failed write, the log has stopped, and entries that were
     /// not synced may or may not be durable. Open the log again to recover.
@@ -91,9 +99,29 @@ impl Error {
         Error::Io { what: what.to_owned(), source: Arc::new(source.into()) }
     }
 
+    /// The error of a log that lacks `shortage`, or else disk space.
+    pub(super) fn full(shortage: Option<Shortage>) -> Error {
+        SHORTAGE.set(shortage);
+        Error::Full
+    }
+
     /// The error for the threads that wait for a thread that has panicked.
     pub(super) fn panicked() -> Error {
         Error::io("the log has stopped", io::Error::other("one of its threads has panicked"))
+    }
+}
+
+fn full_message() -> &'static str {
+    match SHORTAGE.get() {
+        None => "the log is full; take a checkpoint and trim the log, or free disk space",
+        Some(Shortage::Inodes) => {
+            "the log is full, because the disk has no free inodes (`df -i`); take a checkpoint and \
+             trim the log, or delete other files"
+        }
+        Some(Shortage::Descriptors) => {
+            "the log is full, because its files have reached the limit on open files; take a \
+             checkpoint and trim the log, or raise the limit (`ulimit -n`)"
+        }
     }
 }
 
@@ -109,7 +137,7 @@ impl From<OpenError> for Error {
             OpenError::Io { what, source } => Error::Io { what, source },
             OpenError::Locked { dir, holder } => Error::Locked { dir, holder },
             OpenError::Key { dir, mismatch } => Error::Key { dir, mismatch },
-            OpenError::NoSpace { .. } => Error::Full,
+            OpenError::NoSpace { source, .. } => Error::full(Shortage::of(&source)),
             OpenError::WrongNode { dir, found, .. } => {
                 let what = format!("{dir} belongs to Raft node {found}; use another directory");
                 Error::Options { what }
@@ -154,7 +182,7 @@ impl From<EngineError> for Error {
             EngineError::Io { what, source } => {
                 Error::Io { what: format!("the log has stopped: {what}"), source }
             }
-            EngineError::NoSpace => Error::Full,
+            EngineError::NoSpace => Error::full(None),
             EngineError::MetaTooLarge { bytes, max } => Error::TooLarge { bytes, bytes_max: max },
         }
     }
@@ -178,7 +206,7 @@ impl From<ReadError> for Error {
 impl From<CheckpointError> for Error {
     fn from(error: CheckpointError) -> Error {
         match error {
-            CheckpointError::NoSpace { .. } => Error::Full,
+            CheckpointError::NoSpace { source } => Error::full(Shortage::of(&source)),
             CheckpointError::NotNewer { at, newest } => {
                 Error::StaleCheckpoint { index: at.index, newest: newest.index }
             }

@@ -104,7 +104,10 @@ impl<D: Disk> SharedLog<D> {
                 if self.driver.durable() >= last {
                     return Some(Ok(()));
                 }
-                state.engine.is_stuck().then(|| Err(state.refusal().unwrap_or(Error::Full)))
+                state
+                    .engine
+                    .is_stuck()
+                    .then(|| Err(state.refusal().unwrap_or_else(|| state.full())))
             })?
         });
         // A flush can fail after it has made this thread's entries durable.

@@ -9,6 +9,7 @@ mod corpus;
 mod crashes;
 mod damage;
 mod deferral;
+mod descriptors;
 mod disk;
 mod encryption;
 mod fallback;

@@ -135,6 +135,6 @@ async fn serve_incoming(
         Err(error) => Err(error),
     };
     if let Err(error) = served {
-        tracing::debug!(%error, door = kind.name(), "HTTP connection failed");
+        tracing::debug!(%error, port = kind.name(), "HTTP connection failed");
     }
 }

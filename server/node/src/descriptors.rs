@@ -1,44 +1,58 @@
-//! Divides the limit on open files between clients and the rest of the node.
+//! Divides the limit on open files, once, at the start of a node.
 //!
-//! A node rejects new data if it cannot open its next log file or checkpoint, so clients must not
-//! exhaust the limit. The engine in turn stops adding log files while descriptors remain.
+//! | Part | Gets |
+//! | --- | --- |
+//! | Reserve: checkpoints, peers, probes, administrators and logins | an eighth, within [`RESERVE`] |
+//! | Clients | `--connections-max`, but they leave half of the limit, within [`BESIDE_CLIENTS`] |
+//! | Log files | the rest |
+//!
+//! A log that is already large takes room to grow from the clients. If that is not enough, its
+//! existing files also take from the reserve, because the node must open them all.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use support::text::counted;
 
-/// The minimum number of file descriptors reserved for the log, peers and rejected connections. The
-/// reserve is a quarter of the limit on open files, clamped to `RESERVE_MIN..=RESERVE_MAX`.
-const RESERVE_MIN: u64 = 256;
-const RESERVE_MAX: u64 = 4096;
+/// The node's own files take about 40 descriptors. Beyond their limit, the client ports take up to
+/// 80 more, and the peer, admin and metrics ports up to 64 each.
+const RESERVE: RangeInclusive<u64> = 160..=384;
+/// The part of the reserve that clients leave even beside an oversized log.
+const RESERVE_KEPT: u64 = 48;
+const BESIDE_CLIENTS: RangeInclusive<u64> = 256..=4096;
 
-/// The descriptors that stay reserved beside those of the existing log files.
-const BESIDE_LOG: u64 = 48;
+/// The division of the limit on open files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Shares {
+    /// The limit on client connections.
+    pub(crate) clients: usize,
+    /// The descriptors that log files must not take: the clients' and the reserve.
+    pub(crate) beside_log: u64,
+}
 
-/// Returns the client connection limit: `wanted`, reduced with a warning if the limit on open files
-/// is too low.
+/// Divides the limit for a node that wants up to `wanted` clients, and warns if it allows fewer.
 ///
 /// First raises the soft limit on open files, usually 1,024, to the hard limit.
-pub(crate) fn connections_max(wanted: usize, data: &Path) -> usize {
-    let Some(limit) = raised_limit() else { return wanted };
+pub(crate) fn divide(wanted: usize, data: &Path) -> Shares {
+    let limit = raised_limit().unwrap_or(u64::MAX);
     let log_files = std::fs::read_dir(data.join("seg")).map_or(0, Iterator::count);
-    let allowed = client_share(limit, log_files as u64).min(wanted);
-    if allowed < wanted {
+    let shares = shares(limit, wanted, log_files as u64);
+    if shares.clients < wanted {
         tracing::warn!(
             "--connections-max {wanted} is too high for the limit of {limit} open files (ulimit \
              -n): at most {} can connect",
-            counted(allowed, "client")
+            counted(shares.clients, "client")
         );
     }
-    allowed
+    shares
 }
 
 /// Predicts the client connection limit of a node that runs with this process's resource limits.
 /// Also returns the hard limit on open files, if there is one. Changes no limit and logs nothing.
 pub fn connections_allowed(wanted: usize) -> (usize, Option<u64>) {
     let limit = getrlimit(Resource::Nofile).maximum;
-    (limit.map_or(wanted, |limit| client_share(limit, 0).min(wanted)), limit)
+    (limit.map_or(wanted, |limit| shares(limit, wanted, 0).clients), limit)
 }
 
 /// Raises the soft limit on open files and returns the limit in effect. `None` means unlimited.
@@ -51,27 +65,52 @@ fn raised_limit() -> Option<u64> {
     current
 }
 
-fn client_share(limit: u64, log_files: u64) -> usize {
-    let reserve = (limit / 4).clamp(RESERVE_MIN, RESERVE_MAX).max(log_files + BESIDE_LOG);
-    usize::try_from(limit.saturating_sub(reserve)).unwrap_or(usize::MAX).max(1)
+fn shares(limit: u64, wanted: usize, log_files: u64) -> Shares {
+    let within = |count: u64, range: RangeInclusive<u64>| count.clamp(*range.start(), *range.end());
+    let reserve = within(limit / 8, RESERVE).min(limit / 2);
+    let beside_growth = (limit - reserve).saturating_sub(log_files + log_files / 4);
+    let clients = (wanted as u64)
+        .min(limit.saturating_sub(within(limit / 2, BESIDE_CLIENTS)))
+        .min(beside_growth.max(limit / 16))
+        .min(limit.saturating_sub(log_files + RESERVE_KEPT));
+    Shares {
+        clients: usize::try_from(clients).expect("it is at most `wanted`").max(1),
+        beside_log: clients + reserve,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Returns the shares of the clients and of the log.
+    fn split(limit: u64, wanted: usize, log_files: u64) -> (usize, u64) {
+        let Shares { clients, beside_log } = shares(limit, wanted, log_files);
+        (clients, limit - beside_log)
+    }
+
     #[test]
-    fn descriptors_are_reserved_at_every_limit() {
-        let shares = [0, 256, 300, 1024, 4096, 20_000, 1 << 20].map(|limit| client_share(limit, 0));
-        assert_eq!(shares, [1, 1, 44, 768, 3072, 15_904, (1 << 20) - 4096]);
-        assert_eq!([200, 896].map(|log_files| client_share(1024, log_files)), [768, 80]);
+    fn clients_and_log_leave_the_reserve_at_every_limit() {
+        assert_eq!(
+            [80, 256, 384, 1024, 4096, 65_536].map(|limit| split(limit, 10_000, 0)),
+            [(1, 40), (1, 128), (128, 96), (512, 352), (2048, 1664), (10_000, 55_152)]
+        );
+        assert_eq!(split(1024, 100, 0), (100, 764));
+    }
+
+    #[test]
+    fn large_log_takes_from_the_clients_and_leaves_them_some() {
+        assert_eq!(
+            [200, 400, 700, 896, 970].map(|log_files| split(1024, 10_000, log_files)),
+            [(512, 352), (364, 500), (64, 800), (64, 800), (6, 858)]
+        );
     }
 
     #[test]
     fn soft_limit_is_raised_to_the_hard_one() {
-        let allowed = connections_max(10, Path::new("none"));
+        let shares = divide(10, Path::new("none"));
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);
-        assert!(allowed <= 10);
+        assert!(shares.clients <= 10);
     }
 }

@@ -67,7 +67,8 @@ fn run_on(
     phase: &Arc<RwLock<Phase>>,
 ) -> Result<(), NodeError> {
     let encryption = Encryption::new(keyring_for(&config.data, config.data_key_file.as_deref())?);
-    let connections_max = descriptors::connections_max(config.connections_max, &config.data);
+    let descriptors::Shares { clients: connections_max, beside_log } =
+        descriptors::divide(config.connections_max, &config.data);
     restrict_huge_pages(config);
     let runtime = client_runtime(config)?;
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
@@ -138,6 +139,7 @@ fn run_on(
         peer_traffic,
         encryption,
         jwt_keys,
+        descriptors_beside_log: beside_log,
     };
     let mut reloads = StateReloads::default();
     loop {

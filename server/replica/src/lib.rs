@@ -61,6 +61,7 @@ mod run_writer;
 mod scheduler;
 mod self_check;
 mod sessions;
+mod shortage;
 mod shutdown;
 #[cfg(feature = "simulated")]
 pub mod simulated;

@@ -24,7 +24,7 @@
 //! newly applied entry. A node that is idle or short of space asks for entries without effect.
 
 use bytes::BytesMut;
-use engine::disk::{Disk, Health, Shortage};
+use engine::disk::{Disk, Health};
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{Lane, LogIndex, Micros, NodeId, Raft};
@@ -35,6 +35,7 @@ use crate::context::Context;
 use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
+use crate::shortage::{Advice, advice_for};
 use crate::timing::{CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, PROPOSAL_RETRY_US, RETRY_AFTER_MS};
 
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
@@ -210,19 +211,11 @@ pub(crate) fn space_rejection(
 
 /// Logs that this node's disk has become low on space, has become full, or has enough space again.
 pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
-    let cause = match health.shortage {
-        Some(Shortage::Inodes) => "the disk has no free inodes (`df -i`)",
-        Some(Shortage::Descriptors) => {
-            "the log files have reached the limit on open files (`ulimit -n`, or LimitNOFILE= in \
-             systemd)"
-        }
-        None if health.is_low_for_overwrites => {
-            "the disk is full, and the log shares blocks with a copy or a snapshot"
-        }
-        None => "the disk is full",
-    };
+    let Advice { cause, remedy } = advice_for(health);
     match room {
-        SpaceLevel::Low => tracing::warn!("{cause}: new data is rejected until space is freed"),
+        SpaceLevel::Low => {
+            tracing::warn!("{cause}: new data is rejected until space is freed; {remedy}")
+        }
         SpaceLevel::Full => tracing::warn!("{cause}: all writes are waiting for a checkpoint"),
         SpaceLevel::Plenty => tracing::info!("disk space is available again"),
     }

@@ -10,6 +10,7 @@ mod backup_encryption;
 mod bundle;
 mod config;
 mod data_key;
+mod descriptors;
 mod dev;
 mod doctor;
 mod elect;

@@ -66,6 +66,8 @@ pub(super) struct ClientSide {
     pub(super) peer_traffic: PeerTraffic,
     pub(super) encryption: Encryption,
     pub(super) jwt_keys: Option<JwtKeys>,
+    /// See [`Shares::beside_log`](crate::descriptors::Shares::beside_log).
+    pub(super) descriptors_beside_log: u64,
 }
 
 /// Everything that the replica thread needs to start.
@@ -119,6 +121,7 @@ impl Startup {
         let blocking_disk = || Ok::<_, NodeError>(open_disk(&path, Backend::Syscall)?.0);
         replica::finish_discard(blocking_disk, &path, identity(self.config.id)?.log_id)?;
         let (disk, completed, fallback) = open_signalling_disk(&path, self.config.io.backend())?;
+        disk.leave_descriptors(self.client_side.descriptors_beside_log);
         if let Some(reason) = fallback {
             tracing::warn!(reason, "io_uring is not available; using system calls");
         }
