@@ -15,6 +15,7 @@ mod dev;
 mod doctor;
 mod elect;
 mod follow;
+mod follow_corruption;
 mod force_new_cluster;
 mod forwarding;
 mod full_memory;

@@ -2,7 +2,8 @@
 //!
 //! It writes a base to a temporary file before it uploads it. The cluster retains the base's revision
 //! for a limited number of changes, so the scan must not wait for the store. The worker uploads the
-//! base only after the changes that precede it, because the archive would otherwise have a gap.
+//! base only after the changes that precede it, because the archive would otherwise have a gap. It
+//! does not wait for a reader that has stalled.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ const COPY_BYTES: usize = 1 << 20;
 /// How long a base waits for changes that the reader has not delivered. The cluster may be gone, and
 /// the base is then their only copy.
 const CHANGES_WAIT_MS: u64 = 30_000;
+/// The least time between the bases for two stalls of the reader, which an overload can cause.
+const STALL_BASES_INTERVAL_MS: u64 = 15 * 60 * 1_000;
 
 /// See the [module documentation](self).
 pub(super) struct BaseTaker<C> {
@@ -30,6 +33,8 @@ pub(super) struct BaseTaker<C> {
     staged: Option<(Base, ScratchFile)>,
     /// When the staged base began to wait for the changes that lead to it.
     waiting_ms: Option<u64>,
+    /// When a base was last taken while the reader had stalled.
+    stall_base_ms: Option<u64>,
 }
 
 /// Counts the bytes of a base, and keeps a failure of the disk apart from one of the cluster.
@@ -67,6 +72,9 @@ impl<C: Cluster> Worker for BaseTaker<C> {
         state.base_pin = None;
         let (base, _) = self.staged.insert(staged?);
         (state.staged_base, self.waiting_ms) = (Some(base.revision), None);
+        if state.stalled_ms(now_ms).is_some() {
+            self.stall_base_ms = Some(now_ms);
+        }
         // Otherwise a step of either clock could make every new base look old.
         state.compare_clocks(base.time_ms, now_ms);
         Ok(Step::Busy)
@@ -75,7 +83,7 @@ impl<C: Cluster> Worker for BaseTaker<C> {
 
 impl<C: Cluster> BaseTaker<C> {
     pub(super) fn new(shared: Arc<Shared>, cluster: C) -> BaseTaker<C> {
-        BaseTaker { shared, cluster, staged: None, waiting_ms: None }
+        BaseTaker { shared, cluster, staged: None, waiting_ms: None, stall_base_ms: None }
     }
 
     /// Returns whether a base is staged, and the changes that lead to it are still on their way.
@@ -83,7 +91,8 @@ impl<C: Cluster> BaseTaker<C> {
         let Some((base, _)) = &self.staged else { return false };
         let waited_ms = now_ms.abs_diff(*self.waiting_ms.get_or_insert(now_ms));
         let state = self.shared.state.lock();
-        let is_reading = state.is_in_charge() || state.read >= base.revision;
+        let is_advancing = state.is_in_charge() && state.stalled_ms(now_ms).is_none();
+        let is_reading = is_advancing || state.read >= base.revision;
         let are_coming =
             state.counters.spool_bytes > 0 || is_reading && waited_ms < CHANGES_WAIT_MS;
         state.is_unbroken() && state.archived() < base.revision && are_coming
@@ -92,6 +101,11 @@ impl<C: Cluster> BaseTaker<C> {
     /// If a base is due, holds the reader cursor back and returns the reason.
     fn begin(&self, now_ms: u64) -> Option<&'static str> {
         let mut state = self.shared.state.lock();
+        let is_new_stall = state.stalled_ms(now_ms).is_some_and(|since_ms| {
+            self.stall_base_ms.is_none_or(|base_ms| {
+                base_ms < since_ms && now_ms.abs_diff(base_ms) >= STALL_BASES_INTERVAL_MS
+            })
+        });
         let now_ms = state.cluster_ms(now_ms);
         let reason = if !state.is_in_charge() {
             return None;
@@ -99,6 +113,8 @@ impl<C: Cluster> BaseTaker<C> {
             "the archive has none"
         } else if !state.is_unbroken() {
             "changes are missing from the archive"
+        } else if is_new_stall {
+            "the changes cannot be read"
         } else {
             let due =
                 || policy::base_due(state.catalog(), &state.failed, &self.shared.settings, now_ms);

@@ -5,6 +5,7 @@
     reason = "any other response type, present or future, is a server bug"
 )]
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
@@ -24,6 +25,8 @@ use crate::save::{SaveOptions, save};
 /// A cluster. Every call blocks, and every read is linearizable.
 pub(super) trait Cluster {
     /// Returns the changes to `range` after a position, without waiting for more.
+    ///
+    /// Fails with [`ErrorCode::Corrupt`] only if every member works, and none can read the changes.
     fn watch(&mut self, range: KeyRange, after: ChangePosition) -> Result<Page, Failure>;
 
     fn status(&mut self) -> Result<Status, Failure>;
@@ -73,10 +76,13 @@ impl Status {
 pub(super) struct Remote {
     runtime: Handle,
     connect: ConnectArgs,
+    endpoints: Vec<String>,
     client: Client,
     bulk: BulkClient,
     /// The name of the agent's reader cursor.
     reader: Bytes,
+    /// The last watch that has failed.
+    failed: Option<Watch>,
 }
 
 impl Remote {
@@ -87,18 +93,74 @@ impl Remote {
         reader: Bytes,
     ) -> Result<Remote, Failure> {
         let (runtime, bulk) = (Handle::current(), connect.target()?.bulk_client(client.timeout()));
-        Ok(Remote { runtime, connect: connect.clone(), client: client.clone(), bulk, reader })
+        let (endpoints, connect, client) =
+            (connect.cluster()?.endpoints, connect.clone(), client.clone());
+        Ok(Remote { runtime, connect, endpoints, client, bulk, reader, failed: None })
     }
 
     fn call(&self, request: Request) -> Result<Response, Failure> {
         Ok(self.runtime.block_on(self.client.call(request))?)
+    }
+
+    /// Sends `watch` to each member in turn, and returns the first page. Returns `None` if a member
+    /// that has given no clear answer may have the page.
+    async fn ask_every_member(&self, watch: &Watch) -> Result<Option<Response>, Failure> {
+        let members = self.client.members().await?.members;
+        let mut undecided: BTreeSet<_> = members.iter().map(|it| it.peer.node).collect();
+        // The advertised addresses may be unreachable from here.
+        let mut addresses = self.endpoints.clone();
+        addresses.extend(members.into_iter().map(|it| it.peer.addr).filter(|it| !it.is_empty()));
+        for address in &addresses {
+            let status = self.client.status(address).await;
+            let Some(node) = status.ok().map(|it| it.node).filter(|it| undecided.contains(it))
+            else {
+                continue;
+            };
+            let ask = |watch| self.client.call_endpoint(address, Request::Watch(watch));
+            let refusal = match ask(watch.clone()).await {
+                Ok(page) => return Ok(Some(page)),
+                Err(client::Error::Refused(refusal)) => refusal,
+                Err(_) => continue,
+            };
+            // A member without a leader is also unavailable, but for the newest changes too.
+            if matches!(refusal.code, ErrorCode::Unavailable | ErrorCode::Corrupt)
+                && ask(Watch { after: None, ..watch.clone() }).await.is_ok()
+                && undecided.remove(&node)
+                && undecided.is_empty()
+            {
+                let message = format!("no member can read them; node {node}: {}", refusal.message);
+                return Err(Failure { code: Some(ErrorCode::Corrupt), ..Failure::failed(message) });
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends `watch` to the cluster. If it has just failed there, asks every member first, because
+    /// an error of the client does not tell which members it has reached.
+    fn read_page(&self, watch: &Watch) -> Result<Response, Failure> {
+        if self.failed.as_ref() == Some(watch)
+            && let Some(page) = self.runtime.block_on(self.ask_every_member(watch))?
+        {
+            return Ok(page);
+        }
+        // One node's corruption says nothing about the other nodes.
+        self.call(Request::Watch(watch.clone())).map_err(|failure| Failure {
+            code: failure.code.filter(|code| *code != ErrorCode::Corrupt),
+            ..failure
+        })
     }
 }
 
 impl Cluster for Remote {
     fn watch(&mut self, range: KeyRange, after: ChangePosition) -> Result<Page, Failure> {
         let watch = Watch { after: Some(after), wait: false, ..Watch::new(range) };
-        match self.call(Request::Watch(watch))? {
+        let page = self.read_page(&watch);
+        if page.is_err() {
+            self.failed = Some(watch);
+        } else {
+            self.failed.take_if(|failed| *failed == watch);
+        }
+        match page? {
             Response::Events { upto, more, events } => Ok(Page { events, upto, more }),
             other => Err(unexpected(&other)),
         }

@@ -68,6 +68,18 @@ pub(super) fn resume_after(catalog: &Catalog, status: &Status, lost: Option<u64>
     ends.find(|end| *end >= oldest && Some(*end) > lost).unwrap_or(status.revision)
 }
 
+/// Returns the last revision before the gap that reading after `after` leaves, if it leaves one.
+/// A base that was taken while the previous run was stalled at `lost` ends such a gap.
+pub(super) fn gap_before(catalog: &Catalog, after: u64, lost: Option<u64>) -> Option<u64> {
+    let latest = catalog.latest()?.revision;
+    if latest < after {
+        return Some(latest.max(lost.unwrap_or(0)));
+    }
+    let spans = catalog.spans();
+    let resumed = spans.iter().find(|span| span.last.revision >= after)?;
+    lost.filter(|lost| *lost < resumed.first.revision)
+}
+
 /// Returns why a base is due, provided that the archive reaches the agent's position.
 ///
 /// | the newest base | a base is due |

@@ -2,6 +2,13 @@
 //!
 //! It polls instead of holding a watch open, so that the cluster sends large pages and does no work
 //! for the agent on its write path. When the spool is full, it stops reading.
+//!
+//! | a read fails, and | the reader |
+//! | --- | --- |
+//! | the changes are compacted | continues after a gap |
+//! | no member can read them for [`STALL_MS`] | continues after a gap |
+//! | the cluster answers other requests | retries, and after [`STALL_MS`] bases no longer wait for it |
+//! | otherwise | retries |
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +22,7 @@ use protocol::ErrorCode;
 use super::cluster::{Cluster, Status};
 use super::policy;
 use super::recorder::{Feed, Recorder};
-use super::shared::{Role, Shared};
+use super::shared::{Role, STALL_MS, Shared};
 use super::spool::Sealed;
 use super::worker::{Fault, Step, Worker};
 use crate::catalog::Base;
@@ -44,6 +51,10 @@ pub(super) struct Reader<C> {
     lost: Option<u64>,
     /// Set by a fatal error, after which the cluster's changes cannot be trusted.
     is_halted: bool,
+    /// Whether the last read of the changes has failed.
+    has_failed: bool,
+    /// Since when no member has been able to read the next changes.
+    unreadable_ms: Option<u64>,
     /// Whether the spool rejected the last file.
     is_spool_full: bool,
     /// A file for which the spool had no room.
@@ -86,6 +97,9 @@ impl<C: Cluster> Worker for Reader<C> {
             return Ok(Step::Idle);
         }
         let role = self.shared.state.lock().role;
+        if role == Role::Active && self.has_failed && !self.is_halted {
+            self.check_cluster(now_ms).inspect_err(|fault| self.halt_if_fatal(fault))?;
+        }
         match role {
             Role::Active if self.is_halted => Ok(Step::Idle),
             Role::Active if self.recorder.is_none() => {
@@ -107,6 +121,7 @@ impl<C: Cluster> Worker for Reader<C> {
             Role::Starting | Role::Waiting | Role::Spare => {
                 self.end_run(now_ms);
                 self.lost = None;
+                self.forget_failures();
                 self.shared.state.lock().is_following = false;
                 Ok(Step::Idle)
             }
@@ -122,6 +137,8 @@ impl<C: Cluster> Reader<C> {
             recorder: None,
             lost: None,
             is_halted: false,
+            has_failed: false,
+            unreadable_ms: None,
             is_spool_full: false,
             sealed: None,
             sealed_ms: 0,
@@ -132,6 +149,54 @@ impl<C: Cluster> Reader<C> {
             cursor_ms: 0,
             offsets: Tracker::default(),
             compared_ms: 0,
+        }
+    }
+
+    /// Tells an outage from a failure that affects only the changes.
+    fn check_cluster(&mut self, now_ms: u64) -> Result<(), Fault> {
+        let status = self.cluster.status();
+        let mut state = self.shared.state.lock();
+        state.failing_ms = status.is_ok().then(|| state.failing_ms.unwrap_or(now_ms));
+        self.unreadable_ms = self.unreadable_ms.filter(|_| status.is_ok());
+        status.map(drop).map_err(Fault::of_cluster)
+    }
+
+    fn forget_failures(&mut self) {
+        (self.has_failed, self.unreadable_ms) = (false, None);
+        self.shared.state.lock().failing_ms = None;
+    }
+
+    /// Turns the failure of a read into the end of the run, once no member has been able to read
+    /// the changes for [`STALL_MS`].
+    fn judge(&mut self, read: Result<(), ReadError>, now_ms: u64) -> Result<(), ReadError> {
+        let Err(ReadError::Failed(fault)) = read else {
+            self.forget_failures();
+            return read;
+        };
+        let is_unreadable = fault.failure().code == Some(ErrorCode::Corrupt);
+        self.unreadable_ms = is_unreadable.then(|| self.unreadable_ms.unwrap_or(now_ms));
+        if self.unreadable_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) >= STALL_MS) {
+            self.forget_failures();
+            return Err(ReadError::Broken(fault.failure().message.clone()));
+        }
+        self.has_failed = true;
+        Err(ReadError::Failed(fault))
+    }
+
+    /// Like [`require_same_history`], but a revision that stays unreadable cannot be checked either.
+    fn check_history(&mut self, revision: u64, time_ms: u64, now_ms: u64) -> Result<(), Fault> {
+        match require_same_history(&mut self.cluster, revision, time_ms) {
+            Err(Fault::Cluster(failure))
+                if failure.code == Some(ErrorCode::Corrupt)
+                    || self.shared.state.lock().stalled_ms(now_ms).is_some() =>
+            {
+                tracing::warn!(
+                    "cannot compare revision {revision} with the archive: {}",
+                    failure.message
+                );
+                Ok(())
+            }
+            checked => checked.inspect_err(|_| self.has_failed = true),
         }
     }
 
@@ -160,7 +225,7 @@ impl<C: Cluster> Reader<C> {
             .filter(|base| newest_file.is_none_or(|file| file.last < base.revision));
         let newest = newest_base.map(|base| (base.revision, base.time_ms));
         if let Some((revision, time_ms)) = newest.or(newest_file.map(|it| (it.last, it.time_ms))) {
-            require_same_history(&mut self.cluster, revision, time_ms)?;
+            self.check_history(revision, time_ms, now_ms)?;
         }
         let base_wanted = if is_first { self.check_archive()? } else { None };
         let after = policy::resume_after(&catalog, &status, self.lost);
@@ -178,11 +243,10 @@ impl<C: Cluster> Reader<C> {
             state.unverified = newest.map(Base::point).into_iter().collect();
         }
         // During an import every run breaks, but only the first one leaves a gap.
-        if let Some(point) = catalog.latest().filter(|point| point.revision < after)
+        if let Some(last) = policy::gap_before(&catalog, after, self.lost)
             && (is_first || state.is_unbroken())
         {
             state.counters.history_losses += 1;
-            let last = point.revision.max(self.lost.unwrap_or(0));
             tracing::error!(
                 "the changes after revision {last} are no longer available: the archive has a gap \
                  until the next base"
@@ -242,6 +306,7 @@ impl<C: Cluster> Reader<C> {
     /// Reads one page, and closes the open file if it is due.
     fn follow(&mut self, now_ms: u64) -> Result<Step, Fault> {
         let read = self.read(now_ms);
+        let read = self.judge(read, now_ms);
         let recorder = self.recorder.as_mut().expect("a run has started");
         let (revision, open_bytes) = (recorder.recorded(), recorder.open_bytes());
         let staged_base = {
@@ -297,13 +362,13 @@ impl<C: Cluster> Reader<C> {
         }
         // The cluster may have been rolled back during a pause, and have passed this position
         // again.
-        let since_ms = recorder.recorded_ms();
+        let (recorded, since_ms) = (recorder.recorded(), recorder.recorded_ms());
         if since_ms > 0
             && page.events.first().is_some_and(|it| it.time_ms >= since_ms + FORK_MS_MIN)
         {
-            require_same_history(&mut self.cluster, recorder.recorded(), since_ms)
-                .map_err(ReadError::Failed)?;
+            self.check_history(recorded, since_ms, now_ms).map_err(ReadError::Failed)?;
         }
+        let recorder = self.recorder.as_mut().expect("a run has started");
         if feed != Feed::Tree
             && let Some((first, last)) = recorder.leases.unclassified(&page.events)
         {

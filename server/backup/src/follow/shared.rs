@@ -22,6 +22,10 @@ use crate::stored::Stored;
 /// How long an upload may be missing from a listing before the object counts as lost.
 const LISTING_DELAY_MS_MAX: u64 = 60_000;
 
+/// How long the reader must fail on a cluster that works before the agent acts without it. It
+/// covers an election, and the repair of a value from a peer.
+pub(super) const STALL_MS: u64 = 10_000;
+
 /// One agent of one cluster.
 pub(super) struct Shared {
     pub(super) cluster: u128,
@@ -50,6 +54,8 @@ pub(super) struct State {
     pub(super) role: Role,
     /// Whether the reader has found its position since the agent became active.
     pub(super) is_following: bool,
+    /// Since when the reader has failed although the cluster answers other requests.
+    pub(super) failing_ms: Option<u64>,
     catalog: Catalog,
     /// The recent uploads, with the time of each.
     uploads: VecDeque<(u64, Object)>,
@@ -159,6 +165,7 @@ impl State {
         State {
             role: Role::Starting,
             is_following: false,
+            failing_ms: None,
             catalog: Catalog::new(0),
             uploads: VecDeque::new(),
             listed_ms: 0,
@@ -219,6 +226,11 @@ impl State {
     /// Whether this agent is responsible for bases, verification and retention.
     pub(super) fn is_in_charge(&self) -> bool {
         self.role == Role::Active && self.is_following
+    }
+
+    /// Returns since when the reader has failed, if that has lasted for [`STALL_MS`].
+    pub(super) fn stalled_ms(&self, now_ms: u64) -> Option<u64> {
+        self.failing_ms.filter(|since_ms| now_ms.abs_diff(*since_ms) >= STALL_MS)
     }
 
     /// Whether a base and an unbroken chain of changes lead to the agent's position.

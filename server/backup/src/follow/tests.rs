@@ -22,6 +22,7 @@ use crate::point::{WallTime, Wanted};
 
 mod chains;
 mod model;
+mod unreadable;
 
 /// The simulated time that one step takes.
 const STEP_MS: u64 = 50;

@@ -45,6 +45,8 @@ pub(super) struct World {
     /// The chance that a request for leases is preceded by a compaction that ignores the cursor.
     pub(super) compaction_percent: u64,
     pub(super) is_denied: bool,
+    /// A revision that watches cannot read, and their error.
+    pub(super) unreadable: Option<(u64, ErrorCode)>,
 }
 
 struct Session {
@@ -70,6 +72,7 @@ impl Model {
             failure_percent: 0,
             compaction_percent: 0,
             is_denied: false,
+            unreadable: None,
         })))
     }
 
@@ -239,6 +242,9 @@ impl Cluster for Model {
                 else {
                     break;
                 };
+                if let Some((_, code)) = world.unreadable.filter(|it| it.0 == upto.revision + 1) {
+                    return Err(failure(code));
+                }
                 let event = &changes[index(upto.changes)];
                 events.extend(range.contains(&event.key).then(|| event.clone()));
                 upto.changes += 1;
