@@ -14,6 +14,7 @@ mod descriptors;
 mod dev;
 mod doctor;
 mod elect;
+mod erasure;
 mod follow;
 mod follow_corruption;
 mod force_new_cluster;
