@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::ValueRequest;
-use protocol::{Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Watch};
+use protocol::{
+    ChangePosition, Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Watch,
+};
 use replica::{Answer, Input};
 use state::{RevisionError, Run, State};
 
@@ -349,8 +351,16 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Reads a run for a watch. The state must still be locked.
-    fn fetch_run(&mut self, key: WatchKey, read: Arc<RunRead>, page_bytes: usize) {
+    /// Reads a run for a watch that has no events up to `from`. The state must still be locked.
+    fn fetch_run(
+        &mut self,
+        key: WatchKey,
+        from: ChangePosition,
+        read: Arc<RunRead>,
+        page_bytes: usize,
+    ) {
+        self.cursors.get_mut(key).expect("the cursor has just been authorized").matched =
+            Some(from);
         let bytes = read.request.value_bytes as usize + page_bytes;
         self.watch_output.fetching_bytes += bytes;
         let pin = self.service.replica.reader.pin();
@@ -420,13 +430,14 @@ impl<S: ReplySink> Dispatcher<S> {
                 view.read_run_events(&watch, run, end, policy)
             }
             (Ok(Some(_)), _) => {
-                // A watch reads ahead only once per position, so it advances whatever others do.
-                let may_read_ahead = matches!(fetched, Fetched::Nothing);
-                let (summaries, after) =
-                    (&service.clients.watches.summaries, after.unwrap_or_default());
-                match summaries.advance(state.feed(), after, &watch.range, may_read_ahead) {
-                    Advance::Skip(end) => view.skip_runs(&watch, end.min(limit.into()), policy),
-                    Advance::Read(read) => return self.fetch_run(key, read, page_bytes),
+                let (summaries, has_waited) =
+                    (&service.clients.watches.summaries, !matches!(fetched, Fetched::Nothing));
+                let positions = after.unwrap_or_default()..limit.into();
+                match summaries.advance(state.feed(), positions, &watch.range, has_waited) {
+                    Advance::Skip(end) => view.skip_runs(&watch, end, policy),
+                    Advance::Read(from, read) => {
+                        return self.fetch_run(key, from, read, page_bytes);
+                    }
                 }
             }
             (Err(error), _) => Err(revision_error(error)),

@@ -12,6 +12,7 @@
 //! - No watch waits for another one, so a stalled client delays only itself.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use engine::ValueRequest;
@@ -49,7 +50,8 @@ pub(crate) struct RunRead {
 pub(crate) enum Advance {
     /// The watch has no events up to this position.
     Skip(ChangePosition),
-    Read(Arc<RunRead>),
+    /// The watch has no events up to this position, and then needs a read.
+    Read(ChangePosition, Arc<RunRead>),
 }
 
 /// What is known about the changes of one run to one range.
@@ -95,34 +97,42 @@ impl RunSummaries {
         self.0.lock().bytes_max = bytes_max.min(BYTES_MAX);
     }
 
-    /// Decides how a watch on `range` continues from `after`.
+    /// Decides how a watch on `range` continues from `after`, up to `limit` at most.
+    ///
+    /// A watch that `has_waited` for a read reports what it can skip, or reads its own next run. It
+    /// so advances whatever the others do. Any other watch skips and reads in one step, because the
+    /// watches of a connection take turns, and would otherwise each take one for every run.
     ///
     /// Requires: a run of `feed` holds the change after that position.
     pub(crate) fn advance(
         &self,
         feed: Feed<'_>,
-        after: ChangePosition,
+        Range { start: after, end: limit }: Range<ChangePosition>,
         range: &KeyRange,
-        may_read_ahead: bool,
+        has_waited: bool,
     ) -> Advance {
         let mut table = self.0.lock();
         let mut runs = feed.runs_ahead(after).take(STEP_RUNS_MAX).peekable();
         let is_skipped =
             |(end, request): &(_, _)| table.overlap(*end, request, range) == Overlap::None;
-        if let Some((end, _)) = std::iter::from_fn(|| runs.next_if(is_skipped)).last() {
-            return Advance::Skip(end);
+        let skipped = std::iter::from_fn(|| runs.next_if(is_skipped)).last().map(|(end, _)| end);
+        // A watch within a revision may have to report the end of that revision first.
+        if let Some(end) = skipped
+            && (has_waited || after.changes > 0 || end >= limit || runs.peek().is_none())
+        {
+            return Advance::Skip(end.min(limit));
         }
         let next = runs.next().expect("a run holds the position");
         let is_unknown =
             |(end, request): &(_, _)| table.overlap(*end, request, range) == Overlap::Unknown;
-        let is_shared = may_read_ahead && table.is_reading(next.0) && is_unknown(&next);
+        let is_shared = !has_waited && table.is_reading(next.0) && is_unknown(&next);
         let runs_ahead = if is_shared { table.bytes_max / BYTES_PER_RUN_AHEAD } else { 0 };
         let ahead = runs.take(runs_ahead).find(|run| !table.is_reading(run.0) && is_unknown(run));
         let (is_ahead, (end, request)) = (ahead.is_some(), ahead.unwrap_or(next));
         let read = Arc::new(RunRead { request, end, is_ahead });
         table.reads.retain(|_, read| read.strong_count() > 0);
         table.reads.entry(end).or_insert_with(|| Arc::downgrade(&read));
-        Advance::Read(read)
+        Advance::Read(skipped.unwrap_or(after), read)
     }
 
     /// Returns what is known about the changes to `range` in the run of `read`.

@@ -13,6 +13,8 @@ const WATCHES: usize = 40;
 struct Feed {
     cluster: Cluster,
     changes: Vec<(u64, String)>,
+    /// The number of pages that watches have received.
+    pages: usize,
 }
 
 impl Feed {
@@ -40,7 +42,7 @@ impl Feed {
         let changes = (2..)
             .zip(revisions)
             .flat_map(|(revision, keys)| keys.into_iter().map(move |key| (revision, key)));
-        Feed { cluster, changes: changes.collect() }
+        Feed { cluster, changes: changes.collect(), pages: 0 }
     }
 
     /// A feed in which the keys of [`quiet_range`] lie among busy ones, and change only at its end.
@@ -58,7 +60,7 @@ impl Feed {
         connections: usize,
         pause: usize,
     ) -> usize {
-        let Feed { cluster, changes } = self;
+        let Feed { cluster, changes, pages } = self;
         let expected = watches.iter().map(|(range, after)| {
             let is_event = |it: &&(u64, String)| it.0 > *after && range.contains(it.1.as_bytes());
             changes.iter().filter(is_event).cloned().collect::<Vec<_>>()
@@ -79,6 +81,7 @@ impl Feed {
                 while let Some(output) = client.dispatcher.poll() {
                     assert!(!matches!(output, Output::WatchFailed { .. }), "{output:?}");
                     let Output::Events { id, page } = output else { continue };
+                    *pages += 1;
                     let watch = usize::try_from(id - 1).unwrap() * connections + number;
                     received[watch].extend(page.events().iter().map(|event| {
                         (event.revision, String::from_utf8(event.key.to_vec()).unwrap())
@@ -109,8 +112,10 @@ fn quiet_watches_share_one_scan_of_the_feed() {
         let one = Feed::quiet().resume(&watches[..1], policy, 1, 0);
         assert!(one >= 90, "{one}");
         for (connections, pause) in [(1, 0), (WATCHES, 0), (WATCHES, 3)] {
-            let all = Feed::quiet().resume(&watches, policy, connections, pause);
+            let mut feed = Feed::quiet();
+            let all = feed.resume(&watches, policy, connections, pause);
             assert!(all <= 3 * one, "{all} and {one} reads: {policy:?}, {connections}, {pause}");
+            assert!(feed.pages <= 5 * one, "{} pages: {connections}, {pause}", feed.pages);
         }
     }
 }
@@ -133,6 +138,27 @@ fn skipping_runs_loses_no_event() {
         let reads = [0, 1].map(|pause| feed.resume(&watches, policy, 7, pause));
         assert!(reads[1] < reads[0], "{reads:?}");
     }
+}
+
+#[test]
+fn progress_does_not_overtake_a_watch_that_skips_runs() {
+    let mut feed = Feed::quiet();
+    feed.resume(&[(quiet_range(0), 1)], WatchPolicy::Local, 1, 0);
+    let (cluster, last) = (&mut feed.cluster, feed.changes.last().unwrap().0);
+    let mut client = Client::of(cluster, 1);
+    client.submit(Op::Watch(Watch::after(quiet_range(1), 1), WatchPolicy::Local));
+    client.submit(Op::Progress(WatchPolicy::Local));
+    let mut revisions = Vec::new();
+    loop {
+        match client.next(cluster) {
+            Output::Events { page, .. } => {
+                revisions.extend(page.events().iter().map(|event| event.revision));
+            }
+            Output::Progress { revision, .. } => break assert!(revision >= last),
+            output => assert!(matches!(output, Output::Value { .. }), "{output:?}"),
+        }
+    }
+    assert_eq!(revisions, [last]);
 }
 
 #[test]
