@@ -54,7 +54,8 @@ pub struct RunSize {
     /// A run ends with the first revision that takes it to this many changes, or within a
     /// revision that has four times as many.
     pub changes: usize,
-    /// The largest value record that the log accepts.
+    /// The largest value record that the log accepts. A run also ends with the first revision that
+    /// brings its values in the log to twice this size.
     pub record_bytes_max: usize,
 }
 
@@ -133,6 +134,8 @@ pub(super) struct RunEncoder {
     changes: (Vec<u8>, Context),
     previous: (Vec<u8>, Context),
     slots: Vec<u32>,
+    /// The size of the new values that the run does not embed.
+    located_bytes: usize,
 }
 
 impl EncodedRun {
@@ -454,7 +457,8 @@ impl RunEncoder {
         let (bytes, begins) =
             (self.changes.0.len() + self.previous.0.len(), revision > self.revision());
         let has_enough = if begins {
-            self.count >= size.changes
+            // The feed shrinks by whole runs, so a run must not keep many slots.
+            self.count >= size.changes || self.located_bytes / 2 >= size.record_bytes_max
         } else {
             self.next.changes.min(self.count as u64) >= 4 * size.changes as u64
         };
@@ -488,10 +492,11 @@ impl RunEncoder {
         put_key(&mut self.key, key, out);
         let Some(item) = after else { return };
         put_item(&item, context, out);
-        if let ValueRef::At(location) = item.value
-            && self.slots.last() != Some(&location.slot())
-        {
-            self.slots.push(location.slot());
+        if let ValueRef::At(location) = item.value {
+            self.located_bytes += item.value_bytes as usize;
+            if self.slots.last() != Some(&location.slot()) {
+                self.slots.push(location.slot());
+            }
         }
     }
 
