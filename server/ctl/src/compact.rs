@@ -1,6 +1,7 @@
 //! `holdfast compact`: discards the MVCC history before a revision.
 
-use protocol::ConsumerOffset;
+use client::Client;
+use protocol::{ConsumerOffset, Request, Response};
 use serde_json::json;
 
 use crate::connect::{ConnectArgs, block_on, escaped, revision_arg};
@@ -12,7 +13,7 @@ pub const BACKUP_READERS: &str = "holdfast/backup/";
 
 const LONG_ABOUT: &str = "\
 Discards the MVCC history before a revision to free its space, and prints the oldest revision \
-that is still readable. The current value of every key is kept. Compaction is idempotent, so it \
+that is still readable. If watches can start at an older one, it prints that too. The current value of every key is kept. Compaction is idempotent, so it \
 is safe to retry.
 
 Unlike automatic compaction, this command does not wait for backup agents or other named \
@@ -39,12 +40,15 @@ pub struct Args {
 
 /// Runs `holdfast compact`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let (readers, revision) = block_on(async {
+    let (readers, revision, watch_from) = block_on(async {
         let client = args.connect.cluster()?.client;
         // The compaction frees space, so it must not depend on the success of the read.
         let (readers, revision) =
             tokio::join!(biased; client.readers(), client.compact(args.revision));
-        Ok((readers, revision?))
+        let revision = revision?;
+        // The node that reports the statistic may not have applied the compaction yet.
+        let watch_from = oldest_watch_revision(&client).await.unwrap_or(revision);
+        Ok((readers, revision, watch_from.max(args.revision).min(revision)))
     })?;
     match readers {
         Ok(readers) => {
@@ -58,10 +62,21 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     }
     let mut output = Output::stdout();
     match args.output.format {
+        Format::Plain if watch_from < revision => output.line(&format!(
+            "revision {watch_from} for watches; reads at past revisions start at {revision}"
+        ))?,
         Format::Plain => output.line(&format!("revision {revision}"))?,
-        Format::Json => output.json(&json!({ "revision": revision }))?,
+        Format::Json => {
+            output.json(&json!({ "revision": revision, "feed_revision": watch_from }))?
+        }
     };
     Ok(Exit::Done)
+}
+
+/// Returns the oldest revision at which a watch can start, if the cluster reports it.
+async fn oldest_watch_revision(client: &Client) -> Option<u64> {
+    let Ok(Response::Figures(figures)) = client.call(Request::Figures).await else { return None };
+    figures.iter().find(|figure| figure.name == "feed_revision").map(|figure| figure.value)
 }
 
 /// Describes what `reader` loses when the changes before revision `oldest` are discarded.

@@ -89,7 +89,11 @@ fn tail_replays_from_disk_what_has_left_the_memory() {
         assert_eq!(replayed.collect::<Vec<_>>(), values);
         node.restart();
     }
-    node.run(&["compact", "5"]).expect(0, &[]);
+    // Regression: the command printed only the start of the window.
+    let compacted = node.text(&["compact", "5"]);
+    assert_eq!(compacted, "revision 5 for watches; reads at past revisions start at 8\n");
+    let repeated = node.run(&["compact", "3", "-o", "json"]).json();
+    assert_eq!(repeated, json!({ "revision": 8, "feed_revision": 5 }));
     assert_eq!(status(&node)["feed_revision"], 5);
     node.run(&["tail", "--from", "2", "--limit", "1"]).expect(1, &["and 5 for other watches"]);
 }
