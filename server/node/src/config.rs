@@ -58,6 +58,9 @@ pub use crate::system_memory::cgroup_memory_limit;
 
 const MIB: u64 = 1 << 20;
 
+/// Stands for the size limit of the feed until startup derives it from the size of the disk.
+pub(crate) const FEED_BYTES_OF_DISK: u64 = u64::MAX - 1;
+
 /// Space that one log write needs in addition to the largest value. The space covers the headers
 /// and the largest key.
 const FRAME_SLACK_BYTES: u64 = 64 << 10;
@@ -208,7 +211,7 @@ pub struct NodeConfig {
     pub slot_bytes: u64,
     /// Storage quota for the data directory. 0 means no quota.
     pub space_bytes_max: u64,
-    /// Limits for automatic compaction of the MVCC history. `None` retains all history.
+    /// This node's limits on the MVCC history. `None` retains all history.
     pub history: Option<HistoryLimits>,
     /// Maximum number of concurrent durable writes, from 1 to 64.
     pub inflight_frames_max: usize,

@@ -8,21 +8,28 @@
 //! History that etcd clients have hidden is compacted like history that exceeds a limit: paged
 //! reads and change feed consumers can hold it back. So is history beyond a limit on revisions.
 //!
-//! These rules set the floor of the window. The feed has [its own](feed_limits).
+//! These rules set the floor of the window, within the [retention] of the cluster. The feed has
+//! [its own](feed_limits). A [shortage] of disk space never moves the floor of the feed. It moves
+//! that of the window only while the window keeps old values, whose changes stay in the feed.
 
 use std::mem;
 
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use parking_lot::RwLock;
-use raft::{Lane, Micros};
-use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, MetadataKind, Retention, State};
+use raft::{Lane, Micros, NodeId};
+use state::{ApplyBudget, CAPACITY_LEVEL, CREDENTIAL_LEVEL, Command, Retention, State};
 
 use self::feed_limits::FeedLimits;
 pub(crate) use self::feed_limits::feed_figures;
+use self::losses::Losses;
 pub(crate) use self::purge_limiter::MemoryShortage;
 use self::purge_limiter::PurgeLimiter;
+pub use self::retention::HistoryLimits;
+use self::retention::{Announcer, ClusterRetention};
 use self::revision_pins::RevisionPins;
+use self::shortage::Shortage;
+use self::size_limit::SizeLimit;
 use crate::clock::TurnClock;
 use crate::context::Context;
 use crate::input::Outbox;
@@ -32,8 +39,12 @@ use crate::space::{cluster_space_level, successor_with_space};
 use crate::timing::CHECK_INTERVAL_US;
 
 mod feed_limits;
+mod losses;
 mod purge_limiter;
+mod retention;
 mod revision_pins;
+mod shortage;
+mod size_limit;
 
 /// How often the leader checks the retention limits while the history is far above its limit on
 /// changes or its memory. Large transactions and deletes can add more changes in one second than a
@@ -41,6 +52,8 @@ mod revision_pins;
 const EARLY_CHECK_INTERVAL_US: u64 = 50_000;
 /// The smallest excess of changes that causes early checks.
 const EARLY_EXCESS_CHANGES_MIN: u64 = 32_768;
+/// A lack of disk space compacts this fraction (1/N) of the window at a time.
+const WINDOW_STEP_DIVISOR: u64 = 4;
 /// A lack of memory does not compact the feed for this many ended leases, which take a few MiB.
 const ENDED_LEASES_MIN: u64 = 32_768;
 
@@ -58,69 +71,15 @@ const TURN_BACKLOG_DIVISOR: u64 = 16;
 /// millisecond of work.
 const PURGE_BUDGET_DIVISOR: u64 = 8;
 
-/// Limits on the history that is retained.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HistoryLimits {
-    /// Maximum age of a change, in milliseconds.
-    pub age_ms: u64,
-    /// Whether the age limit is lifted while any member serves etcd's API. etcd never compacts by
-    /// age unless told to, and its clients resume a quiet watch from its last event.
-    pub is_age_automatic: bool,
-    /// Number of revisions before the current one that stay readable.
-    pub revisions: u64,
-    /// Maximum number of changes.
-    pub changes: u64,
-    /// Maximum total size, in bytes, of the overwritten and deleted values that the history
-    /// retains.
-    pub value_bytes: u64,
-    /// Whether this node serves etcd's API. If any member does, the changes of the current revision
-    /// are retained regardless of their age, because etcd clients start watches at the revision
-    /// that they have just read.
-    pub keeps_newest: bool,
-    /// Maximum disk space, in bytes, for the feed: the history that watches read from disk.
-    pub feed_bytes: u64,
-    /// Whether the age limit also applies to the feed.
-    pub is_feed_aged: bool,
-}
-
-impl Default for HistoryLimits {
-    fn default() -> HistoryLimits {
-        HistoryLimits {
-            age_ms: 600_000,
-            is_age_automatic: false,
-            revisions: u64::MAX,
-            changes: 1_000_000,
-            value_bytes: 1 << 30,
-            keeps_newest: false,
-            feed_bytes: 1 << 30,
-            is_feed_aged: true,
-        }
-    }
-}
-
-impl HistoryLimits {
-    /// Whether `retained` changes exceed the limit by too much to wait for the next regular check.
-    fn is_far_exceeded(&self, retained: u64) -> bool {
-        retained.saturating_sub(self.changes) >= (self.changes / 4).max(EARLY_EXCESS_CHANGES_MIN)
-    }
-
-    /// Returns the cluster time from which the age limit retains changes.
-    fn since_ms(&self, state: &State, now_ms: u64) -> u64 {
-        // Exactly the members with an etcd port announce attributes.
-        let is_announced = state.metadata().of_kind(MetadataKind::Attributes).next().is_some();
-        let since_ms = now_ms.saturating_sub(self.age_ms);
-        match (self.keeps_newest || is_announced, self.is_age_automatic) {
-            (false, _) => since_ms,
-            (true, false) => since_ms.min(state.revision_meta(state.revision()).ms),
-            (true, true) => 0,
-        }
-    }
-}
-
 /// Decides on the leader how much history to compact, and frees compacted history on every node.
 #[derive(Debug)]
 pub(crate) struct Compactor {
-    limits: Option<HistoryLimits>,
+    /// This node's configured limits.
+    limits: HistoryLimits,
+    announcer: Announcer,
+    size_limit: SizeLimit,
+    shortage: Shortage,
+    losses: Losses,
     pins: RevisionPins,
     /// When the leader next checks the retention limits.
     next_check: Micros,
@@ -140,7 +99,11 @@ impl Compactor {
     /// is low, or when a client requests it.
     pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
         Compactor {
-            limits,
+            limits: limits.unwrap_or(HistoryLimits::UNLIMITED),
+            announcer: Announcer::default(),
+            size_limit: SizeLimit::default(),
+            shortage: Shortage::default(),
+            losses: Losses::default(),
             pins: RevisionPins::default(),
             next_check: Micros(0),
             next_early_check: Micros(0),
@@ -167,10 +130,33 @@ impl Compactor {
         self.next_reclaim
     }
 
+    /// Records a member's [`Forward::FeedFits`].
+    pub(crate) fn handle_feed_fits(&mut self, peer: NodeId, revision: u64, now: Micros) {
+        self.size_limit.record(peer, revision, now);
+    }
+
+    /// Returns the named statistics of the history that was lost.
+    pub(crate) fn figures(&self, state: &State) -> [(&'static str, u64); 2] {
+        self.losses.figures(state)
+    }
+
+    /// Runs the periodic work of every node. Returns a command that this leader should propose.
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        timestamp_ms: u64,
+    ) -> Option<Command> {
+        self.report_pins(cx);
+        self.shortage.tick(cx, &mut self.losses);
+        self.losses.check_readers(cx.state, cx.now);
+        self.size_limit.report(cx, &self.limits, timestamp_ms);
+        self.announcer.tick(cx, &self.limits)
+    }
+
     /// Tells the leader the oldest revision that this node's clients are reading page by page. The
     /// leader then does not compact that revision. A lost report is harmless, because the next page
     /// triggers another.
-    pub(crate) fn report_pins(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    fn report_pins(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if let Some(revision) = self.pins.take_unreported()
             && let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL)
         {
@@ -180,7 +166,7 @@ impl Compactor {
     }
 
     /// Returns a compaction command if this node is the leader and the history exceeds the
-    /// retention limits. Low disk space or memory tightens those limits.
+    /// retention limits. Low disk space or memory tightens those of the window.
     pub(crate) fn due_compaction(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -197,13 +183,17 @@ impl Compactor {
         }
         let state = cx.state.read();
         let retained = state.retained().map_or(0, |retained| retained.changes);
+        let limits = ClusterRetention::new(&self.limits, cx.raft, &state, timestamp_ms);
         let is_regular = cx.now >= self.next_check;
         let fitting = memory.changes_max(retained);
         let is_far_above_memory = fitting
             .is_some_and(|max| retained - state.untrimmed() >= max + EARLY_EXCESS_CHANGES_MIN);
+        let is_far_above_limit = retained.saturating_sub(limits.changes)
+            >= (limits.changes / 4).max(EARLY_EXCESS_CHANGES_MIN);
+        let by_space = self.window_floor_by_space(cx, &state, retained);
         let is_early = cx.now >= self.next_early_check
-            && (is_far_above_memory || self.limits.is_some_and(|it| it.is_far_exceeded(retained)));
-        // A full leader that is about to hand over must not discard the whole cluster's history.
+            && (is_far_above_memory || is_far_above_limit || by_space.is_some());
+        // A full leader that is about to hand over must not compact the window of the others.
         if !(is_regular || is_early) || successor_with_space(cx.raft, cx.engine).is_some() {
             return None;
         }
@@ -211,11 +201,9 @@ impl Compactor {
         if is_regular {
             self.next_check = cx.now.plus(CHECK_INTERVAL_US);
         }
-        let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
-        let is_short = cx.engine.is_short_of_slots();
         // A lack of memory overrides the pins, so a small one waits for a regular check.
         let fitting = fitting.filter(|_| is_regular || is_far_above_memory);
-        let needs_room = !has_room || is_short || fitting.is_some();
+        let needs_room = by_space.is_some() || fitting.is_some();
         let are_pins_known = self.pins.are_known(cx.now);
         if !(needs_room || are_pins_known || is_early) {
             return None;
@@ -223,7 +211,6 @@ impl Compactor {
         // Until the scans have reported to a new leader, any retained revision may be in use.
         let scan =
             if are_pins_known { self.pins.oldest(cx.now) } else { Some(state.oldest_revision()) };
-        let limits = self.limits.unwrap_or_default();
         // Use the value from the previous check, so that running watches have one more interval to
         // read the released history before it is freed.
         let released_below = if is_regular {
@@ -233,45 +220,55 @@ impl Compactor {
         } else {
             0
         };
-        let HistoryLimits { changes, value_bytes, .. } = limits;
-        let since_ms = limits.since_ms(&state, timestamp_ms);
-        let keep = if !has_room {
-            // Disk space is low, so compact all history: accepting new writes takes priority.
-            Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
-        } else if is_short {
-            Retention { since_ms, changes: changes.min(retained / 2), value_bytes }
-        } else {
-            Retention { since_ms, changes, value_bytes }
-        };
-        let is_limited = self.limits.is_some() || !has_room;
-        let by_limits = state.compactable(&keep).filter(|_| is_limited);
-        let by_memory = fitting.map(|changes| {
-            // Also compact the revision that straddles the limit, which may be a large delete.
-            let keep = Retention { since_ms: 0, changes, value_bytes: u64::MAX };
-            let straddling = state.compactable(&keep).unwrap_or(state.oldest_revision() + 1);
-            straddling.min(state.revision()) + 1
-        });
-        let target = by_limits.max(by_memory).unwrap_or(0).max(released_below);
+        let ClusterRetention { changes, value_bytes, .. } = limits;
+        let keep = Retention { since_ms: limits.since_ms.unwrap_or(0), changes, value_bytes };
+        let by_memory = fitting.map(|changes| floor_within(&state, changes));
+        let target = state.compactable(&keep).max(by_memory).max(by_space).unwrap_or(0);
         let revision = if needs_room {
-            state.compactable_to(target)
+            state.compactable_to(target.max(released_below))
         } else {
-            state.compactable_to_with_pins(target, scan, &keep)
-        };
-        // A follower that lacks space discards its own runs, so only this node's space counts.
-        let keeps_feed = cx.engine.space_level() == SpaceLevel::Plenty;
-        let feed = FeedLimits {
-            since_ms: if self.limits.is_some_and(|it| it.is_feed_aged) { since_ms } else { 0 },
-            released_below,
-            ended_leases: fitting.unwrap_or(u64::MAX).max(ENDED_LEASES_MIN).min(changes),
-            bytes: if keeps_feed { limits.feed_bytes } else { 0 },
+            state.compactable_to_with_pins(target.max(released_below), scan, &keep)
         };
         // A backlog delays checkpoints, so it must end before the window moves again. This holds
         // even if memory is short, because the changes stay in memory until they are written.
-        let revision = revision.filter(|_| !keeps_feed || is_short || !state.feed().has_backlog());
-        let mut commands = feed.commands(&state, cx.engine, revision).into_iter().flatten();
+        let revision = revision.filter(|_| !state.feed().has_backlog());
+        let feed = FeedLimits {
+            since_ms: limits.feed_since_ms.unwrap_or(0),
+            released_below,
+            ended_leases: fitting.unwrap_or(u64::MAX).max(ENDED_LEASES_MIN).min(changes),
+            // The members report their sizes to a new leader in the same time as their scans.
+            fits_from: self.size_limit.floor(cx, &state, limits.feed_bytes, are_pins_known),
+            has_length: limits.feed_since_ms.is_some() || limits.revisions < u64::MAX,
+        };
+        let (floor, cause) = feed.floor(&state, revision);
+        if let Some(cause) = cause.filter(|_| floor > self.released_below) {
+            self.losses.record(cause, cx.now);
+        }
+        let mut commands = feed_limits::commands(&state, revision, floor).into_iter().flatten();
         let first = commands.next();
         self.postponed = commands.next();
         first
+    }
+
+    /// Returns the next floor of the window, if this node or a majority needs the disk space that
+    /// its `retained` changes keep.
+    fn window_floor_by_space(
+        &self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        state: &State,
+        retained: u64,
+    ) -> Option<u64> {
+        let is_short = self.shortage.remains()
+            || cluster_space_level(cx.raft, cx.engine) != SpaceLevel::Plenty;
+        // Below this level, a member may need space for the whole window in its checkpoints.
+        let takes_space = state.feed().window_keeps_values() || state.level() < CAPACITY_LEVEL;
+        // The last step frees nothing until its changes are freed.
+        let step = (is_short && takes_space && state.untrimmed() == 0)
+            .then(|| floor_within(state, retained - retained / WINDOW_STEP_DIVISOR));
+        // Checkpoints would have to hold a window that begins before its runs.
+        let dropped =
+            cx.raft.peers().next().is_none().then(|| state.feed().runs().discarded_below());
+        state.compactable_to(step.max(dropped)?)
     }
 
     /// Purges some of the keys of a large delete, and frees some of the compacted changes. The step
@@ -313,13 +310,22 @@ impl Compactor {
     }
 }
 
+/// Returns the floor of a window that has fewer than `changes` changes. It also passes the revision
+/// that straddles the limit, which may be a large delete.
+fn floor_within(state: &State, changes: u64) -> u64 {
+    let keep = Retention { since_ms: 0, changes, value_bytes: u64::MAX };
+    let straddling = state.compactable(&keep).unwrap_or(state.oldest_revision() + 1);
+    straddling.min(state.revision()) + 1
+}
+
 #[cfg(test)]
 mod tests {
     use engine::Location;
     use protocol::{Lifetime, Operation};
     use raft::NodeId;
     use state::{
-        EntrySource, LoadedValues, Progress, SUPPORTED_LEVEL, encode_operations, encode_raise,
+        EntrySource, LoadedValues, MetadataKind, Progress, SUPPORTED_LEVEL, encode_operations,
+        encode_raise,
     };
 
     use super::purge_limiter::{BACKLOG_STEPS_MAX, EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};

@@ -385,6 +385,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         });
         let figures = history
             .chain(feed_figures(&self.state.read(), &self.engine, self.clock.timestamp_ms()))
+            .chain(self.compactor.figures(&self.state.read()))
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])

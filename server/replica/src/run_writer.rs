@@ -7,7 +7,7 @@
 //! | Condition | Response |
 //! | --- | --- |
 //! | A checkpoint began since the batch did | Its runs are dropped, since it may lack their slots |
-//! | The disk is short of space | All runs are discarded, and none is written |
+//! | A full disk does not accept a batch | Until there is space, no run is written, and no backlog is kept |
 //! | Changes arrive faster than their runs become durable | The node applies entries more slowly |
 //! | A follower's backlog never ends | The backlog is dropped, and fetched from a peer later |
 
@@ -21,7 +21,7 @@ use state::{EncodedRun, FEED_LEVEL, RunSize, Runs, State};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::space::has_space_for_history;
-use crate::timing::HISTORY_PROGRESS;
+use crate::timing::{HISTORY_PROGRESS, WRITE_LAG};
 use crate::tuning::Tuning;
 use crate::worker::Task;
 
@@ -44,6 +44,10 @@ pub(crate) struct RunWriter {
     /// Whether the next turn should look for unwritten changes.
     is_due: bool,
     backlog_since: Option<Micros>,
+    /// Since when the disk has been short of space, and no run has become durable although one waits.
+    waiting_since: Option<Micros>,
+    /// Whether the disk has had no space for a run, and is still short.
+    is_blocked: bool,
     /// No entry is applied once the next change has this number. `None` while the writer is idle.
     ///
     /// The limit is [`LAG_RUNS_MAX`] ahead of the writer. A large delete or a snapshot can leave far
@@ -83,19 +87,33 @@ impl RunWriter {
         drop(state);
         self.backlog_since =
             (has_backlog && !may_lag).then(|| self.backlog_since.unwrap_or(cx.now));
-        if !has_space_for_history(cx.engine) {
-            self.abandon(cx.engine);
-            if has_runs {
-                tracing::warn!("the disk is full: discarding this node's history on disk");
-            }
-            if has_runs || has_backlog {
-                cx.state.write().discard_runs();
-            }
+        self.check_space(cx);
+        if self.is_blocked && has_backlog {
+            cx.state.write().skip_backlog();
         } else if self.backlog_since.take_if(|at| cx.is_overdue(*at, HISTORY_PROGRESS)).is_some() {
             tracing::warn!("the disk is too slow to store the history as it leaves the memory");
             cx.state.write().drop_backlog();
-        } else if has_runs {
+        }
+        if has_runs {
             cx.state.write().trim_runs(TICK_RUNS_MAX);
+        }
+    }
+
+    /// Stops writing if a full disk has not accepted a batch. Its backlog would delay the
+    /// checkpoints that free space.
+    fn check_space(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if has_space_for_history(cx.engine) {
+            (self.waiting_since, self.is_blocked) = (None, false);
+            return;
+        }
+        // The entries that free space must not wait for runs.
+        self.number_max = None;
+        let is_waiting = !self.placing.is_empty();
+        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(cx.now));
+        if self.waiting_since.is_some_and(|since| cx.is_overdue(since, WRITE_LAG)) {
+            tracing::warn!("the disk is full: this node stores no new history until it has space");
+            self.is_blocked = true;
+            self.abandon(cx.engine);
         }
     }
 
@@ -120,12 +138,13 @@ impl RunWriter {
         let changes_min = BATCH_RUNS * size.changes as u64;
         if state.level() >= FEED_LEVEL
             && !state.is_quarantined()
-            && has_space_for_history(cx.engine)
+            && !self.is_blocked
             && let Some(unwritten) = state.feed().unwritten(changes_min, 4 * changes_min)
         {
             let fitting = LAG_BYTES_MAX / state.feed().change_bytes().max(1);
             let by_lag = unwritten.first_number() + fitting.min(LAG_RUNS_MAX * size.changes as u64);
-            self.number_max = number_max.max(Some(by_lag.max(state.feed().next_number())));
+            let number_max = number_max.max(Some(by_lag.max(state.feed().next_number())));
+            self.number_max = number_max.filter(|_| has_space_for_history(cx.engine));
             let task = cx.worker.spawn(move || unwritten.encode(size));
             self.encoding = Some((task, cx.engine.captures()));
         }
@@ -174,7 +193,7 @@ impl RunWriter {
             cx.state.write().runs_mut().insert(placed.run, location.plus(placed.offset));
         }
         cx.engine.commit_history_values(id);
-        self.is_due = true;
+        (self.is_due, self.waiting_since) = (true, None);
         true
     }
 

@@ -21,7 +21,7 @@ use engine::disk::Disk;
 use engine::{Engine, Location, ReadError, ValueRequest};
 use protocol::{ChangePosition, Stat};
 use raft::{Lane, Link, LogIndex, Micros, NodeId, Raft, SendId, SnapshotMeta, SnapshotOrder};
-use state::{Command, State, revision_after};
+use state::{Command, State};
 
 use self::backoff::Backoff;
 use self::choice::Choice;
@@ -237,10 +237,10 @@ impl SnapshotTransfer {
             None => (!self.history.is_saved()).then_some(("history_unsaved", 1)),
         };
         let mut figures = self.history_copies.figures(raft, state, &self.history);
-        let gap = state.feed().gap().map(|gap| ("feed_missing_below", revision_after(gap.end)));
-        figures.extend(
-            own.into_iter().chain(gap).map(|(name, value)| Stat { name: name.to_owned(), value }),
-        );
+        let gap = state.feed().missing_below().map(|revision| ("feed_missing_below", revision));
+        let exhausted = self.feed.has_all_available(raft).then_some(("feed_exhausted", 1));
+        let own = [own, gap, exhausted].into_iter().flatten();
+        figures.extend(own.map(|(name, value)| Stat { name: name.to_owned(), value }));
         figures
     }
 

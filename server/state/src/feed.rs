@@ -14,8 +14,8 @@
 //! outcome depends on them.
 //!
 //! Invariants:
-//! - A run is kept while it holds a change of the window or the feed. The slots of its values are
-//!   kept while it holds a change of the feed.
+//! - A run is kept while it holds a change of the window or the feed, unless the disk is short of
+//!   space. The slots of its values are kept while it holds a change of the feed.
 //! - A change of the feed is freed from memory only once a run holds it, unless the disk is full.
 //! - A gap is reported as missing, never as compacted, and never skipped.
 
@@ -94,12 +94,45 @@ impl<'a> Feed<'a> {
         false
     }
 
+    /// Returns the end of the run that [`Feed::run_after`] finds.
+    pub fn run_end_after(self, after: ChangePosition) -> Option<ChangePosition> {
+        self.runs.holding(after).map(|run| run.end)
+    }
+
     /// Returns the first positions of the feed that only a peer can supply.
     pub fn gap(self) -> Option<Range<ChangePosition>> {
+        self.gap_from(ChangePosition::default())
+    }
+
+    /// Like [`Feed::gap`], but ignores the positions before `from`.
+    pub fn gap_from(self, from: ChangePosition) -> Option<Range<ChangePosition>> {
         let history = self.store.history.as_ref()?;
-        let gap = self.runs.hole(position_before(history.feed_from()));
-        let end = gap.end.min(local_start(history, self.runs));
+        let gap = self.runs.hole(position_before(history.feed_from()).max(from));
+        let end = gap.end.min(fetch_end(history, self.runs));
         (gap.start < end).then_some(gap.start..end)
+    }
+
+    /// Returns the first revision from which the feed has no gap, if it has one before.
+    pub fn missing_below(self) -> Option<u64> {
+        let gaps = std::iter::successors(self.gap(), |gap| self.gap_from(gap.end));
+        gaps.last().map(|gap| revision_after(gap.end))
+    }
+
+    /// Returns the slots that dropping the oldest runs would release, in that order. Each comes
+    /// with the end of the last run that must go. The list ends at the first run whose values the
+    /// window keeps too, because only a compaction of the window can release those.
+    pub fn releasable_slots(self) -> Vec<(u32, ChangePosition)> {
+        let Some(history) = &self.store.history else { return Vec::new() };
+        let start = position_before(history.kept_from());
+        let runs = self.runs.oldest_first().take_while(|(run, _)| {
+            run.end <= start || run.slots().all(|slot| history.slots().of(slot) == 0)
+        });
+        runs.flat_map(|(run, slots)| slots.into_iter().map(|slot| (slot, run.end))).collect()
+    }
+
+    /// Returns whether the window keeps overwritten or deleted values in the log.
+    pub fn window_keeps_values(self) -> bool {
+        self.store.history.as_ref().is_some_and(|history| history.located_bytes() > 0)
     }
 
     /// Lets a run from a peer point to the current values among its changes, so that this node
@@ -114,7 +147,7 @@ impl<'a> Feed<'a> {
 
     /// Returns the first position from `from` on whose change this node has, or will have in a run.
     pub fn next_held(self, from: ChangePosition) -> ChangePosition {
-        let local = self.store.history.as_ref().map(|history| local_start(history, self.runs));
+        let local = self.store.history.as_ref().map(|history| fetch_end(history, self.runs));
         self.runs.next_start(from).into_iter().chain(local).min().unwrap_or(from).max(from)
     }
 
@@ -221,6 +254,11 @@ impl<'a> Feed<'a> {
 /// Returns the first revision whose changes all follow a position.
 pub fn revision_after(position: ChangePosition) -> u64 {
     position.revision.saturating_add(1 + position.changes.min(1))
+}
+
+/// Returns the position from which this node has the changes in memory, and needs no peer for them.
+fn fetch_end(history: &History, runs: &Runs) -> ChangePosition {
+    local_start(history, runs).min(position_before(history.kept_from()))
 }
 
 /// Returns the position from which this node writes its own runs.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::hash::{Domain, ItemHash};
-use crate::level::{LEASE_LEVEL, PRIORITY_LEVEL};
+use crate::level::{CAPACITY_LEVEL, LEASE_LEVEL, PRIORITY_LEVEL};
 
 /// The maximum number of metadata records.
 pub const METADATA_RECORDS_MAX: usize = 1_000;
@@ -30,11 +30,13 @@ pub enum MetadataKind {
     CorruptAlarm = 6,
     /// The leader priority that an operator has set for a node ID. Requires [`PRIORITY_LEVEL`].
     Priority = 7,
+    /// The limits on the history that a member has announced. Requires [`CAPACITY_LEVEL`].
+    Retention = 8,
 }
 
 impl MetadataKind {
     /// All kinds, in ascending order.
-    pub const ALL: [MetadataKind; 7] = [
+    pub const ALL: [MetadataKind; 8] = [
         MetadataKind::Attributes,
         MetadataKind::PeerUrls,
         MetadataKind::Reservation,
@@ -42,11 +44,21 @@ impl MetadataKind {
         MetadataKind::NoSpaceAlarm,
         MetadataKind::CorruptAlarm,
         MetadataKind::Priority,
+        MetadataKind::Retention,
     ];
 
     /// Returns the lowest feature level that allows records of this kind.
     pub fn level(self) -> u16 {
-        if self == MetadataKind::Priority { PRIORITY_LEVEL } else { LEASE_LEVEL }
+        match self {
+            MetadataKind::Attributes
+            | MetadataKind::PeerUrls
+            | MetadataKind::Reservation
+            | MetadataKind::Retired
+            | MetadataKind::NoSpaceAlarm
+            | MetadataKind::CorruptAlarm => LEASE_LEVEL,
+            MetadataKind::Priority => PRIORITY_LEVEL,
+            MetadataKind::Retention => CAPACITY_LEVEL,
+        }
     }
 
     pub(crate) fn from_u8(number: u8) -> Option<MetadataKind> {

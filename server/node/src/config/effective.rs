@@ -95,8 +95,12 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "checkpoint-interval-bytes" => size(config.checkpoint_interval_bytes),
         "slot-bytes" => size(config.slot_bytes),
         "history" => "auto".to_owned(),
-        "history-changes-max" => config.history.as_ref()?.changes.to_string(),
-        "history-bytes-max" => size(config.history.as_ref()?.value_bytes),
+        "history-changes-max" => {
+            config.history.filter(|limits| limits.changes < u64::MAX)?.changes.to_string()
+        }
+        "history-bytes-max" => {
+            size(config.history.filter(|limits| limits.value_bytes < u64::MAX)?.value_bytes)
+        }
         "inflight-frames-max" => config.inflight_frames_max.to_string(),
         "connections-max" => config.connections_max.to_string(),
         "watch-bytes-max" => size(config.watch_bytes_max),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use engine::disk::offline::OfflineDisk;
-use replica::MemoryLimits;
+use replica::{HistoryLimits, MemoryLimits};
 use service::budget::Budget;
 use support::address::{is_local, is_name, wildcard_of};
 
@@ -19,7 +19,7 @@ use super::memory::{
 };
 use super::tls_files::TlsFiles;
 use super::zookeeper::ZooKeeperConfig;
-use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NodeConfig};
+use super::{FEED_BYTES_OF_DISK, FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NodeConfig};
 
 mod etcd;
 mod general;
@@ -256,26 +256,15 @@ impl Draft {
         config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
         config.value_bytes_max = self.value_bytes_max.unwrap_or(default_value_bytes_max(&config));
         let (changes, value_bytes) = (self.history_changes_max, self.history_bytes_max);
-        if let Some(limits) = &mut config.history {
-            let serves_etcd = config.etcd.listen.is_some();
-            let default = history_limits_for(config.memory.limit_bytes, serves_etcd);
-            let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
-            limits.keeps_newest = default.keeps_newest;
-            limits.changes = changes.unwrap_or(default.changes);
-            limits.value_bytes = value_bytes.unwrap_or(default.value_bytes.min(quota / 4));
-            // One setting is enough for the feed: a time lifts its default size, and the reverse.
-            let is_timed = !limits.is_age_automatic;
-            let unset = if is_timed { u64::MAX } else { default.feed_bytes };
-            let unset = if quota < u64::MAX { unset.min(quota / 4) } else { unset };
-            limits.feed_bytes = value_bytes.unwrap_or(unset);
-            limits.is_feed_aged = is_timed || value_bytes.is_none();
-        } else if changes.or(value_bytes).is_some() {
-            conflicts.push(
-                "--history-changes-max and --history-bytes-max have no effect with `--history \
-                 keep`: remove them, or give --history a time"
-                    .to_owned(),
-            );
-        }
+        let defaults = config.history.map(|limits| default_history_limits(&config, limits));
+        config.history = defaults.map(|default| HistoryLimits {
+            changes: changes.unwrap_or(default.changes),
+            value_bytes: value_bytes.unwrap_or(default.value_bytes),
+            feed_bytes: value_bytes.unwrap_or(default.feed_bytes),
+            // A size alone lifts the feed's default age.
+            is_feed_aged: !default.is_age_automatic || value_bytes.is_none(),
+            ..default
+        });
         config
     }
 
@@ -306,6 +295,25 @@ impl Draft {
         config.watch_bytes_max = self.watch_bytes_max.unwrap_or(watch_bytes_max(config.memory));
         let affordable = config.connections_max.min(connections_max(strict_bytes));
         config.connections_max = self.connections_max.unwrap_or(affordable);
+    }
+}
+
+/// Completes the `limits` of `--history` with the defaults of the other limits.
+fn default_history_limits(config: &NodeConfig, limits: HistoryLimits) -> HistoryLimits {
+    let default = history_limits_for(config.memory.limit_bytes, config.etcd.listen.is_some());
+    let limits = HistoryLimits { keeps_newest: default.keeps_newest, ..limits };
+    if limits.changes == u64::MAX {
+        // `keep` has no limit that the operator has not set.
+        return limits;
+    }
+    let share = (config.space_bytes_max > 0).then_some(config.space_bytes_max / 4);
+    // One setting is enough for the feed: a time lifts its default size.
+    let feed_bytes = if limits.is_age_automatic { default.feed_bytes } else { FEED_BYTES_OF_DISK };
+    HistoryLimits {
+        changes: default.changes,
+        value_bytes: default.value_bytes.min(share.unwrap_or(u64::MAX)),
+        feed_bytes: feed_bytes.min(share.unwrap_or(u64::MAX)),
+        ..limits
     }
 }
 

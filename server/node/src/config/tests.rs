@@ -373,6 +373,19 @@ fn history_has_an_automatic_age_limit_unless_a_time_is_set() {
     assert!(!is_automatic(&[("history", "10m")]));
 }
 
+/// Regression: `keep` had a hidden size limit, and refused any other.
+#[test]
+fn keep_is_an_unlimited_age_that_combines_with_the_sizes() {
+    let limits = |set: &[_]| {
+        let limits = flags(set).unwrap().history.unwrap();
+        (limits.age_ms, limits.changes, limits.feed_bytes)
+    };
+    let (keep, none) = (("history", "keep"), u64::MAX);
+    assert_eq!(limits(&[keep, ("space-max", "1GiB")]), (none, none, none));
+    let sized = [keep, ("history-bytes-max", "2GiB"), ("history-changes-max", "7")];
+    assert_eq!(limits(&sized), (none, 7, 2 << 30));
+}
+
 #[test]
 fn history_by_revisions_has_no_age_limit() {
     let limits = flags(&[("history", "1000revisions")]).unwrap().history.unwrap();

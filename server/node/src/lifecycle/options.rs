@@ -13,7 +13,7 @@ use service::cluster::Attributes;
 use support::random::random;
 
 use super::error::NodeError;
-use crate::config::{NodeConfig, log_cache_bytes};
+use crate::config::{FEED_BYTES_OF_DISK, NodeConfig, log_cache_bytes};
 
 /// A second log write starts once this much is queued. Each write flushes the device's cache, so
 /// smaller concurrent writes lower the throughput.
@@ -95,14 +95,23 @@ fn member_policy(config: &NodeConfig) -> Option<MemberPolicy> {
 }
 
 /// Returns the limits of the history. A feed that has only an age limit may take a quarter of the
-/// file system, because a full disk would cost the whole history.
+/// file system, which leaves room for the live data and for other programs.
 fn history_limits(config: &NodeConfig) -> io::Result<Option<HistoryLimits>> {
-    let Some(limits) = config.history.filter(|limits| limits.feed_bytes == u64::MAX) else {
-        return Ok(config.history);
-    };
-    let file_system = rustix::fs::statvfs(&config.data)?;
-    let feed_bytes = file_system.f_blocks.saturating_mul(file_system.f_frsize) / 4;
-    Ok(Some(HistoryLimits { feed_bytes, ..limits }))
+    let Some(mut limits) = config.history else { return Ok(None) };
+    if limits.feed_bytes == FEED_BYTES_OF_DISK {
+        let file_system = rustix::fs::statvfs(&config.data)?;
+        limits.feed_bytes = file_system.f_blocks.saturating_mul(file_system.f_frsize) / 4;
+    }
+    let bytes_min = HistoryLimits::FEED_SLOTS_MIN * config.slot_bytes;
+    if limits.feed_bytes < bytes_min {
+        tracing::warn!(
+            "the history's size limit of {} bytes is below two log files, so the history may take \
+             {bytes_min} bytes; raise --history-bytes-max, or use a smaller --slot-bytes for a \
+             new data directory",
+            limits.feed_bytes
+        );
+    }
+    Ok(Some(limits))
 }
 
 pub(super) fn replica_options(

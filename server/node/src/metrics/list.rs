@@ -662,6 +662,21 @@ pub(crate) const METRICS: &[Metric] = &[
         read: |snapshot| from_stat(snapshot, "feed_bytes", Value::Integer),
     },
     Metric {
+        name: "holdfast_history_cuts_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Times the node ended the history earlier than configured, for lack of disk space or \
+               at a size limit",
+        read: |snapshot| from_stat(snapshot, "history_cuts", Value::Integer),
+    },
+    Metric {
+        name: "holdfast_history_overtaken_readers",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Named readers and backup agents whose next change has been compacted",
+        read: |snapshot| from_stat(snapshot, "history_readers_overtaken", Value::Integer),
+    },
+    Metric {
         name: "holdfast_feed_corruptions_total",
         kind: Kind::Counter,
         labels: &[],

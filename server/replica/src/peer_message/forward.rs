@@ -17,6 +17,7 @@ const READ_LEASE_TIMER: u8 = 5;
 const RENEW_LEASE_TIMER: u8 = 6;
 const PROMOTE_MEMBER: u8 = 8;
 const REMOVE_MEMBER: u8 = 9;
+const FEED_FITS: u8 = 10;
 
 const PLACED: u8 = 0;
 const ALIVE: u8 = 1;
@@ -80,6 +81,12 @@ pub enum Forward {
     /// Sent only to a leader that supports feature level (format version) 2.
     Scan {
         /// The revision to retain.
+        revision: u64,
+    },
+    /// Reports how much of the feed fits in the size limit on a member that has all of it. There is
+    /// no response. Sent only to a leader that supports feature level 10.
+    FeedFits {
+        /// The first revision that fits.
         revision: u64,
     },
     /// Requests the member list with each member's replication lag. Sent only to a leader that
@@ -172,6 +179,10 @@ impl Forward {
                 body.push(SCAN);
                 put_u64(body, *revision);
             }
+            Forward::FeedFits { revision } => {
+                body.push(FEED_FITS);
+                put_u64(body, *revision);
+            }
             Forward::LeaseTimer(LeaseTimerRequest { id, renew }) => {
                 body.push(if *renew { RENEW_LEASE_TIMER } else { READ_LEASE_TIMER });
                 put_u64(body, id.cast_unsigned());
@@ -205,6 +216,9 @@ impl Forward {
             SCAN => {
                 reader.finish(WHAT)?;
                 return Ok(Forward::Scan { revision: number });
+            }
+            FEED_FITS => {
+                return reader.finish(WHAT).map(|()| Forward::FeedFits { revision: number });
             }
             READ_LEASE_TIMER | RENEW_LEASE_TIMER => {
                 reader.finish(WHAT)?;
@@ -315,6 +329,15 @@ mod tests {
             assert_eq!(body, bytes);
             assert_eq!(ForwardReply::decode(&mut Reader::new(&body)), Ok(response));
         }
+    }
+
+    #[test]
+    fn size_report_has_fixed_bytes() {
+        let (report, mut body) = (Forward::FeedFits { revision: 5 }, Vec::new());
+        report.encode_into(&mut body, &mut Vec::new());
+        assert_eq!(body, [10, 5, 0, 0, 0, 0, 0, 0, 0]);
+        let frame = Bytes::from(body);
+        assert_eq!(Forward::decode(&frame, Reader::new(&frame)), Ok(report));
     }
 
     #[test]

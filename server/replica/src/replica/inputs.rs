@@ -367,6 +367,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 return self.reads.open_forwarded_lease(requester, request);
             }
             Forward::Scan { revision } => return self.compactor.pin(revision),
+            Forward::FeedFits { revision } => {
+                return self.compactor.handle_feed_fits(requester.peer, revision, self.now);
+            }
             Forward::Members => return self.handle_forwarded_members(requester, None),
             Forward::Promote { node } => {
                 let change = MemberChange::Promote { node };

@@ -170,7 +170,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.placement.tick(&mut context!(self), can_lead);
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
-        self.compactor.report_pins(&mut context!(self));
+        if let Some(announcement) = self.compactor.tick(&mut context!(self), timestamp_ms) {
+            self.push_own(&announcement);
+        }
         let incoming_bytes = self.snapshots.incoming_bytes();
         self.memory.tick(&mut context!(self), self.applier.is_replaying(), incoming_bytes);
         let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);

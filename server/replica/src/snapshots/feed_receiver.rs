@@ -1,18 +1,21 @@
 //! Fills the gaps of the feed, and replaces its distrusted runs, with runs from one peer after
 //! another.
 //!
-//! The directory of runs records the progress, so each request simply asks for the first gap. If no
-//! member has the start of a gap, the leader compacts the feed past it, and watches there get a
-//! final answer. It never does so for a corrupt run, which only an operator may give up.
+//! Each peer is asked for every gap in turn, so a gap that no peer can fill delays no other. If no
+//! member has the start of the first gap, the leader compacts the feed past it, and watches there
+//! get a final answer. It never does so for a corrupt run, which only an operator may give up.
+//!
+//! A node that is short of space fetches nothing. As the leader, it still *probes* its peers: it
+//! asks for one change, only to learn whether they have it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::ChangePosition;
-use raft::{Lane, Link, Micros, NodeId};
-use state::{Command, EncodedRun, FEED_LEVEL, HistoryPart, revision_after};
+use raft::{Lane, Link, Micros, NodeId, Raft};
+use state::{Command, EncodedRun, FEED_LEVEL, HistoryPart, Run, revision_after};
 
 use super::history_saver::HistorySaver;
 use crate::checkpointer::Checkpointer;
@@ -23,7 +26,7 @@ use crate::run_writer::{RunWriter, run_size};
 use crate::space::has_space_for_history;
 use crate::timing::{PEER_RETRY_US, PROPOSAL_RETRY_US, SPACE_RETRY_US, STALLED_TRANSFER};
 
-/// The longest wait after the disk was full: an hour.
+/// The longest wait after the disk was short of space: an hour.
 const BACKOFF_US_MAX: u64 = 3_600_000_000;
 
 #[derive(Debug, Default)]
@@ -32,13 +35,22 @@ pub(super) struct FeedReceiver {
     last_id: u64,
     /// The peer to ask next, or the first one with a higher ID.
     next_peer: u64,
+    /// That peer has been asked for the gaps before this position.
+    cursor: ChangePosition,
+    /// Whether that peer has supplied a run since it was asked for the first gap.
+    has_supplied: bool,
+    /// The peers that have had nothing for any gap, since the last run arrived.
+    exhausted: BTreeSet<NodeId>,
     /// When to look for a gap; `None` until the next tick, if the last look found none.
     due_at: Option<Micros>,
-    /// For each peer that lacks the start of a gap, the positions that it lacks from there on.
+    /// For each peer that lacks the start of the first gap, the positions that it lacks from there
+    /// on.
     lacking: BTreeMap<NodeId, Range<ChangePosition>>,
     compact_at: Micros,
-    /// How long to wait after the disk was full. It doubles whenever fetched runs have been
-    /// discarded again, so that a disk that is too small for the feed is rarely full.
+    /// No run is fetched before this time, because the disk was short of space.
+    fetch_at: Micros,
+    /// The wait after a shortage. It doubles whenever a fetch has ended in another shortage, so
+    /// that a disk that is too small for the feed rarely fetches what it must drop again.
     backoff_us: u64,
     has_fetched: bool,
     saver: HistorySaver,
@@ -50,6 +62,8 @@ struct Pull {
     link: Link,
     since: Micros,
     gap: Range<ChangePosition>,
+    is_first_gap: bool,
+    is_probe: bool,
 }
 
 impl FeedReceiver {
@@ -61,27 +75,34 @@ impl FeedReceiver {
         checkpointer: &mut Checkpointer,
     ) -> bool {
         let is_complete = cx.state.read().feed().gap().is_none();
-        self.saver.tick(cx, checkpointer, is_complete);
+        self.saver.tick(cx, checkpointer, is_complete || self.is_exhausted(cx.raft));
         let has_failed = |pull: &mut Pull| {
             cx.peers.link(pull.peer) != Some(pull.link)
                 || cx.is_overdue(pull.since, STALLED_TRANSFER)
         };
         if let Some(pull) = self.pull.take_if(has_failed) {
-            self.pass(pull.peer, cx.now);
+            self.pass(pull.peer, cx.now.plus(PEER_RETRY_US));
         }
-        if is_complete || !has_space_for_history(cx.engine) {
-            // By the time of the next gap, the peers may have fetched what they lack now.
+        if !has_room(cx) {
+            let factor = if std::mem::take(&mut self.has_fetched) { 2 } else { 1 };
+            self.backoff_us = (factor * self.backoff_us).clamp(SPACE_RETRY_US, BACKOFF_US_MAX);
+            self.fetch_at = cx.now.plus(self.backoff_us);
+        }
+        if is_complete || !self.may_fetch(cx) {
+            self.exhausted.clear();
+        }
+        if is_complete || !self.may_ask(cx) {
+            // By the time of the next request, the peers may have fetched what they lack now.
             self.lacking.clear();
-        }
-        if !has_space_for_history(cx.engine) {
-            if std::mem::take(&mut self.has_fetched) {
-                self.backoff_us = (2 * self.backoff_us).clamp(SPACE_RETRY_US, BACKOFF_US_MAX);
-            }
-            self.due_at = Some(cx.now.plus(self.backoff_us));
-        } else if !is_complete {
+        } else {
             self.due_at.get_or_insert(cx.now);
         }
         is_complete && self.saver.is_saved()
+    }
+
+    /// Whether this node has a gap, but has saved all that the other members can supply.
+    pub(super) fn has_all_available(&self, raft: &Raft) -> bool {
+        self.is_exhausted(raft) && self.saver.is_saved()
     }
 
     /// Requests the next run, once the last one is durable.
@@ -93,20 +114,29 @@ impl FeedReceiver {
         if self.pull.is_some()
             || writer.has_fetched()
             || self.due_at.take_if(|at| *at <= cx.now).is_none()
+            || !self.may_ask(cx)
         {
             return;
         }
-        let gap = cx.state.read().feed().gap();
-        let Some(gap) = gap.filter(|_| has_space_for_history(cx.engine)) else { return };
+        let (state, is_probe) = (cx.state.read(), !self.may_fetch(cx));
+        let Some(first) = state.feed().gap() else { return };
+        let next = state.feed().gap_from(self.cursor).filter(|_| !is_probe);
+        if next.is_none() {
+            (self.cursor, self.has_supplied) = (ChangePosition::default(), false);
+        }
+        let gap = next.unwrap_or(first.clone());
         let linked = cx.peers.linked().into_iter();
         let peers = linked.filter_map(|id| Some((id, cx.peers.link_supporting(id, FEED_LEVEL)?)));
         let Some((peer, link)) = peers.min_by_key(|(id, _)| (id.0 < self.next_peer, *id)) else {
             return;
         };
         self.last_id += 1;
-        let pull = PeerMessage::FeedPull { id: self.last_id, after: gap.start, until: gap.end };
+        let (after, is_first_gap) = (gap.start, gap == first);
+        let until =
+            if is_probe { ChangePosition { changes: after.changes + 1, ..after } } else { gap.end };
+        let pull = PeerMessage::FeedPull { id: self.last_id, after, until };
         cx.out.send(peer, link, Lane::Bulk, pull);
-        self.pull = Some(Pull { peer, link, since: cx.now, gap });
+        self.pull = Some(Pull { peer, link, since: cx.now, gap, is_first_gap, is_probe });
     }
 
     /// Handles the reply to the request `id`; see [`PeerMessage::FeedRun`].
@@ -118,27 +148,34 @@ impl FeedReceiver {
         held_from: ChangePosition,
         bytes: Bytes,
     ) {
-        let Some(Pull { peer, gap, .. }) = self.pull.take_if(|_| id == self.last_id) else {
-            return;
-        };
-        self.lacking.insert(peer, gap.start..held_from);
-        if bytes.is_empty() {
-            return self.pass(peer, cx.now);
+        let Some(pull) = self.pull.take_if(|_| id == self.last_id) else { return };
+        let Pull { peer, gap, .. } = pull;
+        if pull.is_first_gap {
+            self.lacking.insert(peer, gap.start..held_from);
         }
-        let size = bytes.len() as u64;
-        let reason = match EncodedRun::received(bytes, &gap, run_size(cx.engine, cx.tuning)) {
+        if pull.is_probe {
+            let wait_us = if held_from > gap.start { PEER_RETRY_US } else { SPACE_RETRY_US };
+            return self.pass(peer, cx.now.plus(wait_us));
+        }
+        if bytes.is_empty() {
+            return self.skip_gap(cx, peer, gap.end);
+        }
+        // The peer skips the changes that it cannot supply.
+        let start = Run::decode(bytes.clone()).map_or(gap.start, |run| run.start().max(gap.start));
+        let (size, wanted) = (bytes.len() as u64, start..gap.end);
+        let reason = match EncodedRun::received(bytes, &wanted, run_size(cx.engine, cx.tuning)) {
             Err(error) => Some(error.to_string()),
             Ok(run) => (!writer.append_fetched(cx, run))
                 .then(|| "a value is too large for this node's log".to_owned()),
         };
         if let Some(reason) = reason {
             tracing::warn!(from = peer.0, reason, "history rejected; asking another peer");
-            self.pass(peer, cx.now);
-            self.due_at = Some(cx.now.plus(PROPOSAL_RETRY_US));
+            self.pass(peer, cx.now.plus(PROPOSAL_RETRY_US));
         } else {
             self.saver.received(size);
-            self.has_fetched = true;
-            (self.next_peer, self.due_at) = (peer.0, Some(cx.now));
+            self.exhausted.clear();
+            (self.has_fetched, self.has_supplied) = (true, true);
+            (self.next_peer, self.cursor, self.due_at) = (peer.0, start, Some(cx.now));
         }
     }
 
@@ -162,10 +199,47 @@ impl FeedReceiver {
         Some(Command::CompactPart { part: HistoryPart::Feed, revision })
     }
 
-    /// Turns to the peer after `peer`, which has supplied nothing.
-    fn pass(&mut self, peer: NodeId, now: Micros) {
-        (self.next_peer, self.due_at) = (peer.0.saturating_add(1), Some(now.plus(PEER_RETRY_US)));
+    /// Asks `peer`, which has nothing for the gap that ends at `end`, for the next gap. After the
+    /// last one, turns to the next peer.
+    fn skip_gap(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        peer: NodeId,
+        end: ChangePosition,
+    ) {
+        if cx.state.read().feed().gap_from(end).is_some() {
+            (self.next_peer, self.cursor, self.due_at) = (peer.0, end, Some(cx.now));
+            return;
+        }
+        if !self.has_supplied {
+            self.exhausted.insert(peer);
+        }
+        self.pass(peer, cx.now.plus(PEER_RETRY_US));
     }
+
+    /// Turns to the peer after `peer` at the time `at`, beginning with the first gap.
+    fn pass(&mut self, peer: NodeId, at: Micros) {
+        (self.next_peer, self.due_at) = (peer.0.saturating_add(1), Some(at));
+        (self.cursor, self.has_supplied) = (ChangePosition::default(), false);
+    }
+
+    fn is_exhausted(&self, raft: &Raft) -> bool {
+        let has_nothing = |id: &NodeId| *id == raft.id() || self.exhausted.contains(id);
+        !self.exhausted.is_empty() && raft.membership().members().iter().all(has_nothing)
+    }
+
+    fn may_fetch(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
+        cx.now >= self.fetch_at && has_room(cx)
+    }
+
+    fn may_ask(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
+        self.may_fetch(cx) || cx.raft.is_leader_ready()
+    }
+}
+
+/// Whether fetched runs would not have to be dropped again at once.
+fn has_room(cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
+    has_space_for_history(cx.engine) && cx.engine.shortfall_bytes() == 0
 }
 
 #[cfg(test)]

@@ -3,6 +3,9 @@
 //!
 //! A light load leaves many small runs. The sender joins them, because each reply costs the peer a
 //! round trip and a flush.
+//!
+//! The sender skips the changes that it lacks or cannot read, and replies with the first run after
+//! them. A peer below `CAPACITY_LEVEL` would reject such a run, and gets an empty reply.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +15,7 @@ use engine::ValueRequest;
 use engine::disk::Disk;
 use protocol::ChangePosition;
 use raft::{Lane, NodeId};
-use state::{RevisionError, Run, RunSize};
+use state::{CAPACITY_LEVEL, RevisionError, Run, RunSize};
 
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
@@ -37,6 +40,8 @@ struct Request {
     from: Requester,
     /// The start of the peer's gap.
     start: ChangePosition,
+    /// This node lacks the changes from `start` to this position.
+    held_from: ChangePosition,
     /// The part of the gap that follows `joined`.
     wanted: Range<ChangePosition>,
     /// The reply so far.
@@ -55,8 +60,16 @@ impl FeedSenders {
     pub(super) fn request(&mut self, from: Requester, wanted: Range<ChangePosition>) {
         if !wanted.is_empty() {
             let (start, joined) = (wanted.start, Bytes::new());
-            let request =
-                Request { from, start, wanted, joined, joined_runs: 0, read: None, run: None };
+            let request = Request {
+                from,
+                start,
+                held_from: start,
+                wanted,
+                joined,
+                joined_runs: 0,
+                read: None,
+                run: None,
+            };
             self.requests.insert(from.peer, request);
         }
     }
@@ -72,21 +85,28 @@ impl FeedSenders {
             if request.read.is_some() || !pacer.admits(cx.now) {
                 return true;
             }
-            let (state, start) = (cx.state.read(), request.wanted.start);
-            let held_from = match state.feed().run_after(start) {
-                _ if state.is_quarantined() => request.start,
-                Ok(Some(run)) => {
-                    self.last_read += 1;
-                    request.read(cx, values, self.last_read, run.clone(), vec![run]);
-                    return true;
+            let state = cx.state.read();
+            while !state.is_quarantined() {
+                let start = request.wanted.start;
+                match state.feed().run_after(start) {
+                    Ok(Some(run)) => {
+                        self.last_read += 1;
+                        request.read(cx, values, self.last_read, run.clone(), vec![run]);
+                        return true;
+                    }
+                    Err(RevisionError::Missing { .. }) => {
+                        let held = state.feed().next_held(start);
+                        if start == request.start {
+                            request.held_from = held;
+                        }
+                        if !request.skip_to(cx, held) {
+                            break;
+                        }
+                    }
+                    Ok(None) | Err(_) => break,
                 }
-                // The peer concludes that this node lacks all changes before `held_from`.
-                Err(RevisionError::Missing { .. }) if request.joined.is_empty() => {
-                    state.feed().next_held(start)
-                }
-                Ok(None) | Err(_) => request.start,
-            };
-            request.reply(cx.out, held_from);
+            }
+            request.reply(cx.out);
             false
         });
     }
@@ -105,7 +125,14 @@ impl FeedSenders {
         let Some((peer, mut request)) = found.next() else { return };
         drop(found);
         let size = run_size(cx.engine, cx.tuning);
-        if request.run.is_none() {
+        if results.is_none() {
+            let run_end = cx.state.read().feed().run_end_after(request.wanted.start);
+            let end = request.run.take().map(|(_, selected)| selected.end).or(run_end);
+            if end.is_some_and(|end| request.skip_to(cx, end)) {
+                self.requests.insert(peer, request);
+                return;
+            }
+        } else if request.run.is_none() {
             // The run's values are kept only while it is in the feed.
             let current = cx.state.read().feed().run_after(request.wanted.start);
             let bytes = results.as_mut().and_then(Vec::pop);
@@ -115,7 +142,7 @@ impl FeedSenders {
                 let value_bytes = wanted.iter().map(|value| value.value_bytes as usize).sum();
                 if !request.joined.is_empty() && !size.is_small(value_bytes) {
                     // These values might not fit, and would then be read twice.
-                    return request.reply(cx.out, request.start);
+                    return request.reply(cx.out);
                 }
                 request.run = Some((run, selected));
                 if !wanted.is_empty() {
@@ -134,11 +161,27 @@ impl FeedSenders {
                 return;
             }
         }
-        request.reply(cx.out, request.start);
+        request.reply(cx.out);
     }
 }
 
 impl Request {
+    /// Continues at `position`. Returns `false` if the reply must be sent instead.
+    fn skip_to(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        position: ChangePosition,
+    ) -> bool {
+        let may_skip = self.joined.is_empty()
+            && self.wanted.start < position
+            && position < self.wanted.end
+            && cx.peers.link_supporting(self.from.peer, CAPACITY_LEVEL).is_some();
+        if may_skip {
+            (self.wanted.start, self.read) = (position, None);
+        }
+        may_skip
+    }
+
     fn read(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -167,8 +210,9 @@ impl Request {
             && size.is_small(self.joined.len())
     }
 
-    fn reply(&self, out: &mut impl Outbox, held_from: ChangePosition) {
-        let (Requester { peer, link, id }, bytes) = (self.from, self.joined.clone());
+    fn reply(&self, out: &mut impl Outbox) {
+        let Requester { peer, link, id } = self.from;
+        let (held_from, bytes) = (self.held_from, self.joined.clone());
         out.send(peer, link, Lane::Bulk, PeerMessage::FeedRun { id, held_from, bytes });
     }
 }

@@ -14,7 +14,9 @@ use crate::corruption::corrupt;
 use crate::history_copies::report;
 
 mod receiver;
+mod retention;
 mod sender;
+mod shortage;
 mod writer;
 
 /// The changes of one round of [`overwrite`], and the size of each value.

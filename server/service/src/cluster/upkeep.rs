@@ -138,9 +138,10 @@ impl Upkeep {
         for (MetadataKey { kind, node }, _) in metadata.iter() {
             let is_member = roster.get(NodeId(node)).is_some();
             let is_obsolete = match kind {
-                MetadataKind::Attributes | MetadataKind::PeerUrls | MetadataKind::Priority => {
-                    !is_member
-                }
+                MetadataKind::Attributes
+                | MetadataKind::PeerUrls
+                | MetadataKind::Priority
+                | MetadataKind::Retention => !is_member,
                 MetadataKind::Reservation => is_member,
                 MetadataKind::Retired => Some(node) != highest_retired,
                 MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm => false,

@@ -18,6 +18,7 @@ use engine::{Location, ValueBatch, ValueRequest, value_footprint};
 use mutant::Mutant;
 use protocol::ChangePosition;
 
+use super::revision_after;
 use super::run::EncodedRun;
 use crate::history::{History, position_before};
 use crate::packing::{LENGTH_MISMATCH, Problem, read_location};
@@ -140,9 +141,26 @@ impl Runs {
         self.distrust_keys(&keys.collect::<Vec<_>>());
     }
 
+    /// Forgets the runs that end at or before `end`. This node does not write their changes again.
+    pub(crate) fn drop_upto(&mut self, end: ChangePosition) {
+        let ends = self.after(ChangePosition::default()).map(|run| run.end);
+        for end in ends.take_while(|it| *it <= end).collect::<Vec<_>>() {
+            let run = self.remove(&key_of(end));
+            self.release(run.slots());
+        }
+        let old: Vec<_> = self.distrusted.extract_if(.., |run| run.end <= end).collect();
+        self.release(old.iter().flat_map(RunEntry::slots));
+        self.discarded_below = self.discarded_below.max(revision_after(end));
+    }
+
     /// Forgets all runs. Only a peer can then supply the changes below `revision`.
     pub(crate) fn discard(&mut self, revision: u64) {
         *self = Runs { discarded_below: revision, ..Runs::default() };
+    }
+
+    /// Sets the first revision whose changes this node writes to runs.
+    pub(crate) fn write_from(&mut self, revision: u64) {
+        self.discarded_below = revision;
     }
 
     /// Forgets the runs that have left the history, and the values that have left the feed. Each
@@ -210,7 +228,9 @@ impl Runs {
         if self.is_empty() { 0 } else { self.trusted.memory_bytes() + 8 * self.references }
     }
 
-    pub(super) fn discarded_below(&self) -> u64 {
+    /// Returns the first revision whose changes this node writes to runs. It has given up the
+    /// earlier ones that no run holds.
+    pub fn discarded_below(&self) -> u64 {
         self.discarded_below
     }
 
@@ -250,22 +270,32 @@ impl Runs {
         kept_bytes: impl Fn(u32) -> u64,
     ) -> Option<ChangePosition> {
         let mut bytes: u64 = self.slots().map(&kept_bytes).sum();
-        let (mut left, mut end) = (BTreeMap::new(), None);
-        let mut distrusted: Vec<&RunEntry> = self.distrusted.iter().collect();
-        distrusted.sort_by_key(|run| std::cmp::Reverse(run.end));
-        let mut trusted = self.after(ChangePosition::default()).peekable();
+        let (mut oldest, mut end) = (self.oldest_first(), None);
         // The runs before `from` come first, because `trim` may not have released them yet.
         while bytes > bytes_max {
-            let is_older = |run: &mut &RunEntry| trusted.peek().is_none_or(|it| run.end < it.end);
-            let Some(run) = distrusted.pop_if(is_older).or_else(|| trusted.next()) else { break };
-            for slot in run.slots() {
-                let count = left.entry(slot).or_insert(self.slots[&slot]);
-                *count -= 1;
-                bytes -= if *count == 0 { kept_bytes(slot) } else { 0 };
-            }
+            let Some((run, released)) = oldest.next() else { break };
+            bytes -= released.into_iter().map(&kept_bytes).sum::<u64>();
             end = Some(run.end);
         }
         end.filter(|end| *end > from)
+    }
+
+    /// Iterates over all runs by their end, each with the slots that no later run keeps.
+    pub(super) fn oldest_first(&self) -> impl Iterator<Item = (&RunEntry, Vec<u32>)> {
+        let mut distrusted: Vec<&RunEntry> = self.distrusted.iter().collect();
+        distrusted.sort_by_key(|run| std::cmp::Reverse(run.end));
+        let mut trusted = self.after(ChangePosition::default()).peekable();
+        let mut left = BTreeMap::new();
+        std::iter::from_fn(move || {
+            let is_older = |run: &mut &RunEntry| trusted.peek().is_none_or(|it| run.end < it.end);
+            let run = distrusted.pop_if(is_older).or_else(|| trusted.next())?;
+            let is_last = |slot: &u32| {
+                let count = left.entry(*slot).or_insert_with(|| self.slots[slot]);
+                *count -= 1;
+                *count == 0
+            };
+            Some((run, run.slots().filter(is_last).collect()))
+        })
     }
 
     /// Adds a trusted run. Returns `false` if it overlaps another one.
@@ -353,7 +383,7 @@ impl RunEntry {
         Some((RunEntry { start, end, last_ms, location, bytes, checksum, value_slots }, is_trusted))
     }
 
-    fn slots(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
         self.value_slots.iter().copied().chain([self.location.slot()])
     }
 }

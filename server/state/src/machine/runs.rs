@@ -1,6 +1,8 @@
 //! Maintains this node's directory of runs, which hold the history on disk. No method here changes
 //! the replicated state or its hash.
 
+use protocol::ChangePosition;
+
 use super::State;
 use crate::feed::Feed;
 use crate::feed::directory::Runs;
@@ -28,6 +30,21 @@ impl State {
     /// Gives up all runs, and the compacted changes that wait for one, to free disk space.
     pub fn discard_runs(&mut self) {
         self.runs.discard(self.store.history.as_ref().map_or(0, History::kept_from));
+    }
+
+    /// Gives up the runs that end at or before `end`, to free disk space.
+    pub fn drop_runs(&mut self, end: ChangePosition) {
+        self.runs.drop_upto(end);
+    }
+
+    /// Lets this node write the dropped runs of the window again.
+    pub fn rewrite_window_runs(&mut self) {
+        self.runs.write_from(self.runs.discarded_below().min(self.feed().window_from()));
+    }
+
+    /// Stops the compacted changes from waiting for a run, which leaves a gap in the feed.
+    pub fn skip_backlog(&mut self) {
+        self.runs.write_from(self.runs.discarded_below().max(self.feed().window_from()));
     }
 
     /// Frees the compacted changes although some wait for a run, which leaves a gap in the feed.

@@ -253,17 +253,19 @@ pub(super) const SETTINGS: &[Setting] = &[
         help: "How long the history lasts before automatic compaction, or how many revisions, as \
                in 1000revisions. Watches can replay all of it, within --history-bytes-max; reads \
                can reach the part in memory, within --history-changes-max. `auto` means 10m, or \
-               no age limit if any member has --etcd-listen. `keep` retains history until a \
-               client compacts it. Use the same value on every node [default: auto]",
+               no age limit if any member has --etcd-listen. `keep` is no age limit, and \
+               lifts the defaults of those two settings. The longest value among the members \
+               applies [default: auto]",
         set: |draft, text| history(text).map(|limits| draft.config.history = limits),
     },
     Setting {
         flag: "history-changes-max",
         value_name: "N",
         help: "Maximum number of changes in memory, for reads at past revisions and previous \
-               values. Each takes about 130 bytes of memory on every node, and the leader's value \
-               applies [default: 1000000, or fewer with less than 1GiB of memory; with \
-               --etcd-listen, one per 2KiB of memory if that is more]",
+               values. Each takes about 130 bytes of memory on every node, and the highest value \
+               among the members applies [default: 1000000, or fewer with less than 1GiB of \
+               memory; with --etcd-listen, one per 2KiB of memory if that is more; no limit with \
+               `--history keep`]",
         set: |draft, text| {
             number(text, 1..=1 << 40).map(|count| draft.history_changes_max = Some(count))
         },
@@ -271,10 +273,11 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "history-bytes-max",
         value_name: "SIZE",
-        help: "Maximum disk space for the history. With `--history auto`, watches can replay all \
-               that fits, however old. The leader's value applies [default: 1GiB, or for watches \
-               1/4 of the disk if --history is set; for reads with --etcd-listen, the size of the \
-               memory if that is more; at most 1/4 of --space-max]",
+        help: "Maximum disk space for the history; watches get at least two log files. With \
+               `--history auto`, watches can replay all that fits, however old. The highest value \
+               among the members applies [default: 1GiB, or for watches 1/4 of the disk if \
+               --history is set; for reads with --etcd-listen, the size of the memory if that is \
+               more; at most 1/4 of --space-max; no limit with `--history keep`]",
         set: |draft, text| {
             size(text, 1..=1 << 50).map(|bytes| draft.history_bytes_max = Some(bytes))
         },
@@ -439,7 +442,7 @@ pub(super) fn automatic_history() -> HistoryLimits {
 
 fn history(text: &str) -> Result<Option<HistoryLimits>, String> {
     match text {
-        "keep" => return Ok(None),
+        "keep" => return Ok(Some(HistoryLimits::UNLIMITED)),
         "auto" => return Ok(Some(automatic_history())),
         _ => {}
     }

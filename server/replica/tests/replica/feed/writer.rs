@@ -127,16 +127,16 @@ fn no_run_is_written_from_a_corrupt_state() {
 }
 
 #[test]
-fn full_node_discards_its_runs_and_neither_writes_nor_fetches_any() {
+fn full_node_neither_fetches_runs_nor_keeps_a_backlog() {
     let (mut cluster, leader) = with_small_feed();
     let follower = leader % 3 + 1;
     cluster.intercept(is_pull);
     fill_disk(&mut cluster, leader, follower);
+    discard_runs(&mut cluster, follower);
     put_small(&mut cluster, leader, 64);
-    for _ in 0..100 {
-        cluster.step();
-        assert!(!has_runs(&mut cluster, follower));
-    }
+    compact_window(&mut cluster, leader);
+    cluster.await_state(follower, |state| state.untrimmed() == 0);
+    assert!(cluster.read(follower, |state| state.feed().gap().is_some()));
     assert_eq!(cluster.intercepted, []);
 }
 

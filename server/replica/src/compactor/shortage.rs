@@ -1,0 +1,103 @@
+//! The history's part in relieving a disk that is short of space: the node drops its own oldest
+//! runs, as few as cover the shortage. No other member is affected, and the node fetches the runs
+//! again once it has space.
+
+use std::collections::BTreeMap;
+
+use engine::Engine;
+use engine::disk::Disk;
+use protocol::ChangePosition;
+use raft::Micros;
+use state::State;
+
+use super::losses::{Cause, Losses};
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::space::history_excess_bytes;
+
+/// The shortest time between two searches for runs to drop.
+const SEARCH_INTERVAL_US: u64 = 50_000;
+/// Each run adds this much to that time, so that searches take about 1% of the CPU time.
+const SEARCH_US_PER_RUN: u64 = 10;
+/// The dropped runs of the window are written again after this time without a shortage.
+const REWRITE_AFTER_US: u64 = 60_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Shortage {
+    search_at: Micros,
+    /// Whether this tick has dropped all runs that free space, and needs more.
+    remains: bool,
+    rewrite_at: Option<Micros>,
+}
+
+impl Shortage {
+    /// Drops as many of the oldest runs as the disk needs.
+    pub(super) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        losses: &mut Losses,
+    ) {
+        self.remains = false;
+        if cx.engine.shortfall_bytes() == 0 {
+            if self.rewrite_at.take_if(|at| *at <= cx.now).is_some() {
+                cx.state.write().rewrite_window_runs();
+            }
+            return;
+        }
+        self.rewrite_at = Some(cx.now.plus(REWRITE_AFTER_US));
+        if cx.now < self.search_at {
+            return;
+        }
+        // Runs that have left the history must not be mistaken for a loss.
+        cx.state.write().trim_runs(usize::MAX);
+        let excess_bytes = history_excess_bytes(cx);
+        let state = cx.state.read();
+        let runs = state.feed().runs().len();
+        self.search_at = cx.now.plus(SEARCH_INTERVAL_US + runs * SEARCH_US_PER_RUN);
+        if excess_bytes == 0 {
+            return;
+        }
+        let (end, freed_bytes) = oldest_covering(&state, cx.engine, excess_bytes);
+        drop(state);
+        self.remains = freed_bytes < excess_bytes;
+        if let Some(end) = end {
+            cx.state.write().drop_runs(end);
+            losses.record(Cause::DiskSpace, cx.now);
+        }
+    }
+
+    /// Whether this tick has found that only a compaction of the window can end the shortage.
+    pub(super) fn remains(&self) -> bool {
+        self.remains
+    }
+}
+
+/// Returns the end of the fewest oldest runs that free `bytes`, or else as much as runs can. Also
+/// returns the bytes that they free.
+fn oldest_covering(
+    state: &State,
+    engine: &Engine<impl Disk>,
+    bytes: u64,
+) -> (Option<ChangePosition>, u64) {
+    let (feed, slot_bytes) = (state.feed(), engine.meta().slot_bytes);
+    let releasable = feed.releasable_slots();
+    let released_at: BTreeMap<u32, ChangePosition> = releasable.iter().copied().collect();
+    // Only the engine knows which slots it can free: not those that it still writes, for example.
+    let freeable = |end: ChangePosition| {
+        let live_bytes = |slot| {
+            let is_released = released_at.get(&slot).is_some_and(|at| *at <= end);
+            let is_kept = feed.runs().keeps_slot(slot) && !is_released;
+            if is_kept || state.superseded_bytes(slot) > 0 {
+                slot_bytes
+            } else {
+                state.live_bytes(slot)
+            }
+        };
+        engine.freeable_bytes(state.applied_index(), &live_bytes)
+    };
+    let before = freeable(ChangePosition::default());
+    let freed = |end| freeable(end).saturating_sub(before);
+    let wanted = releasable.last().map_or(0, |(_, end)| freed(*end)).min(bytes);
+    let count = releasable.partition_point(|(_, end)| freed(*end) < wanted);
+    (releasable.get(count).filter(|_| wanted > 0).map(|(_, end)| *end), wanted)
+}

@@ -1,0 +1,90 @@
+//! What a lack of disk space costs the history, on the node itself and on the others.
+
+use protocol::ChangePosition;
+use replica::HistoryLimits;
+use state::{RevisionError, State};
+
+use super::retention::figure;
+use super::{await_rounds, led_with_history, with_feed};
+use crate::cluster::Cluster;
+use crate::space::{Logged, fill, put};
+
+const DISK_BYTES: u64 = 32 << 20;
+/// The size of the values of [`put`].
+const PUT_BYTES: u64 = 40_000;
+
+/// Overwrites one key with `bytes` of values, at about 4 MB/s.
+fn overwrite_slowly(cluster: &mut Cluster, leader: u64, bytes: u64) {
+    for number in 0..bytes / PUT_BYTES {
+        assert!(put(cluster, leader, 0), "put {number} is rejected");
+        cluster.advance(6);
+    }
+}
+
+/// Returns the bytes of the newest changes that a watch can replay on `node` without a gap.
+fn replayable_bytes(cluster: &mut Cluster, node: u64) -> u64 {
+    cluster.read(node, |state| {
+        let feed = state.feed();
+        let first = feed.missing_below().unwrap_or(feed.first_revision().min(feed.window_from()));
+        (state.revision() - first) * PUT_BYTES
+    })
+}
+
+/// Regression: a full disk cost the whole feed, and rejected a write first.
+#[test]
+fn full_disks_keep_the_newest_history_and_reject_no_overwrite() {
+    for changes in [10, u64::MAX] {
+        let (logged, _guard) = Logged::warnings();
+        let (mut cluster, leader) =
+            led_with_history(HistoryLimits { changes, ..HistoryLimits::UNLIMITED });
+        (1..=3).for_each(|node| cluster.disk(node).set_capacity(Some(DISK_BYTES)));
+        overwrite_slowly(&mut cluster, leader, DISK_BYTES * 3 / 4);
+        for _ in 0..24 {
+            overwrite_slowly(&mut cluster, leader, 1 << 20);
+            for node in 1..=3 {
+                let bytes = replayable_bytes(&mut cluster, node);
+                assert!(bytes >= DISK_BYTES / 2, "node {node} has {bytes} bytes ({changes})");
+            }
+        }
+        // What no member has is compacted, so that watches there get a final answer.
+        cluster.await_state(leader, |state| state.feed().first_revision() > 200);
+        assert!(figure(&mut cluster, leader, "history_cuts") > 3);
+        assert_eq!(logged.count("the disk is short of space"), 3, "one warning per node");
+    }
+}
+
+/// Regression: a full leader that could not hand over compacted the feed of the whole cluster.
+#[test]
+fn full_leader_leaves_the_feed_of_a_healthy_follower_alone() {
+    let (mut cluster, leader) = with_feed(20);
+    let (healthy, down) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.close_links(down);
+    cluster.disk(leader).set_capacity(Some(cluster.disk(leader).used_bytes() + (4 << 20)));
+    fill(&mut cluster, leader, 0);
+    cluster.advance_seconds(8);
+    let first = cluster.read(leader, |state| state.feed().run_after(ChangePosition::from(1)));
+    assert_eq!(first, Err(RevisionError::Missing { revision: 2 }));
+    assert_eq!(cluster.read(healthy, |state| state.feed().first_revision()), 1);
+    await_rounds(&mut cluster, healthy, 20);
+
+    cluster.disk(leader).set_capacity(None);
+    cluster.advance_seconds(10);
+    await_rounds(&mut cluster, leader, 20);
+}
+
+#[test]
+fn follower_with_a_small_disk_rarely_fetches_what_it_must_drop_again() {
+    let (mut cluster, leader) = with_feed(0);
+    let follower = leader % 3 + 1;
+    cluster.disk(follower).set_capacity(Some(DISK_BYTES));
+    overwrite_slowly(&mut cluster, leader, DISK_BYTES * 5 / 4);
+    let before = replayable_bytes(&mut cluster, follower);
+    cluster.advance_seconds(40);
+    let cuts = figure(&mut cluster, follower, "history_cuts");
+    cluster.advance_seconds(30);
+    assert!(figure(&mut cluster, follower, "history_cuts") <= cuts + 3);
+    let after = replayable_bytes(&mut cluster, follower);
+    assert!(after >= DISK_BYTES / 2, "the feed has shrunk from {before} to {after} bytes");
+    assert_eq!(cluster.read(leader, |state| state.feed().first_revision()), 1);
+    assert_eq!(cluster.read(follower, State::revision), cluster.read(leader, State::revision));
+}
