@@ -57,6 +57,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
             text.extend(["\n", &node, &failure.why]);
         }
     }
+    if let Some(advice) = compaction_advice(nodes) {
+        text.extend(["\n", &advice]);
+    }
     if text.ends_with('\n') { text } else { text + "\n" }
 }
 
@@ -74,7 +77,7 @@ fn missing_history(node: &Node) -> Option<String> {
     {
         return Some(format!(
             "node {id} lacks a part of the history below revision {revision}, and needs free space \
-             and a peer that has it; `holdfast compact {revision}` gives that history up"
+             and a peer that has it"
         ));
     }
     match node.figures.get("history_missing_below") {
@@ -85,6 +88,17 @@ fn missing_history(node: &Node) -> Option<String> {
             format!("node {id} has fetched the history, and has yet to save it in a checkpoint")
         }),
     }
+}
+
+/// Names the smallest compaction that leaves a node with the whole feed, if no node that has
+/// answered has it. The others can then fetch the rest from that node.
+fn compaction_advice(nodes: &[Node]) -> Option<String> {
+    let answered = nodes.iter().filter(|node| node.status.is_ok());
+    let revision = answered.map(|node| node.figures.get("feed_missing_below")).min()??;
+    Some(format!(
+        "no node that has answered has the whole history; if the nodes cannot supply it to each \
+         other, `holdfast compact {revision}` gives up the damaged part and all before it"
+    ))
 }
 
 /// Warns of a node whose data files are missing. Such a node may still count as serving.
@@ -297,6 +311,18 @@ node 3: c:1 refused
         assert!(text.contains("revision 12\nnode 1 lacks the history below revision 50"), "{text}");
         nodes[1].figures.insert("history_missing_below".to_owned(), 40);
         assert!(table(&nodes).contains("oldest readable revision 39\n"), "{}", table(&nodes));
+    }
+
+    /// Regression test: each node had its own advice, which discarded history that another had.
+    #[test]
+    fn compaction_is_advised_once_and_only_if_every_node_has_a_gap() {
+        let mut nodes = nodes();
+        nodes[0].figures.insert("feed_missing_below".to_owned(), 92);
+        assert!(!table(&nodes).contains("compact"), "{}", table(&nodes));
+        nodes[1].figures.insert("feed_missing_below".to_owned(), 14);
+        let text = table(&nodes);
+        assert!(text.contains("`holdfast compact 14`"), "{text}");
+        assert_eq!(text.matches("compact").count(), 1);
     }
 
     /// Regression test: nothing showed that one member of an encrypted cluster stored plaintext.

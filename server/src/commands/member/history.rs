@@ -4,13 +4,14 @@ use client::{Client, MemberStatus};
 use ctl::connect::{needs_upgrade, unexpected};
 use ctl::outcome::Failure;
 use ctl::timing::{POLL_INTERVAL, PROGRESS_INTERVAL};
-use protocol::{PeerState, Request, Response};
+use protocol::{PeerState, Request, Response, Stat};
 use tokio::time::{Instant, sleep};
 
 use super::member;
 use super::progress::Progress;
 
-/// Waits until `node` has stored the whole history, so that another member may lose its data.
+/// Waits until `node` has stored the whole history, so that another member may lose its data. If
+/// no member has the whole history, waits until `node` has stored all that is readable.
 pub(super) async fn wait_until_stored(client: &Client, node: u64) -> Result<(), Failure> {
     let mut progress = Progress::new(node);
     let mut notice_at = Some(Instant::now() + PROGRESS_INTERVAL);
@@ -50,7 +51,9 @@ async fn is_stored(
     };
     let name = format!("history_stored_{}", peer.node);
     if let Some(stored) = figures.iter().find(|figure| figure.name == name) {
-        return Ok(stored.value == 1);
+        let has_copy = |it: &Stat| it.name.starts_with("history_stored_") && it.value == 1;
+        let is_damaged = !figures.iter().any(has_copy);
+        return Ok(stored.value == 1 || is_damaged && has_the_rest(client, status, progress).await);
     }
     if !peer.connected || peer.state != PeerState::Replicate {
         return Ok(false);
@@ -67,4 +70,22 @@ async fn is_stored(
             Ok(true)
         }
     }
+}
+
+/// Whether a member has stored all of the history that the others can supply. Warns if so.
+async fn has_the_rest(client: &Client, status: &MemberStatus, progress: &Progress) -> bool {
+    let Ok(own) = client.figures(&status.peer.addr).await else { return false };
+    let has_window =
+        !own.contains_key("history_missing_below") && !own.contains_key("history_unsaved");
+    let missing = own.get("feed_missing_below");
+    let Some(revision) = missing.filter(|_| has_window && own.contains_key("feed_exhausted"))
+    else {
+        return false;
+    };
+    progress.notice(&format!(
+        "warning: no member can supply a part of the history below revision {revision}; node {} \
+         has the rest (see `holdfast status`)",
+        status.peer.node
+    ));
+    true
 }
