@@ -134,6 +134,23 @@ groups:
           summary: "{{ $labels.instance }} rejects new data because its disk or memory is full"
           description: "Reads and deletes still work, and the log names the cause. Free disk space on a majority of the nodes, raise the memory limit, or delete keys: their space is reclaimed automatically after two checkpoints."
 
+      - alert: HoldfastHistoryCutShort
+        expr: increase(holdfast_history_cuts_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The history on {{ $labels.instance }} ends earlier than configured"
+          description: "The node is short of disk space, or a size limit has been reached; its log names the cause. Enlarge the disk, raise --history-bytes-max, or shorten --history to what fits."
+
+      - alert: HoldfastReaderOvertaken
+        expr: max without (instance, pod) (holdfast_history_overtaken_readers) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "History was compacted before {{ $value }} named readers had read it"
+          description: "`holdfast tail --readers` lists their positions. Resynchronize each reader, or remove an abandoned one with `holdfast tail --forget NAME`."
+
       - alert: HoldfastQuotaNearlyFull
         expr: max without (instance, pod) (holdfast_quota_keys / holdfast_quota_keys_max > 0.9 or holdfast_quota_bytes / holdfast_quota_bytes_max > 0.9)
         for: 5m

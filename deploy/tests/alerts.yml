@@ -243,6 +243,32 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
 
+  - name: the history is cut short once
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_history_cuts_total{job="holdfast",instance="a"}', values: 0 0 1x20}
+      - {series: 'holdfast_history_cuts_total{job="holdfast",instance="b"}', values: 5x22}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastHistoryCutShort",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastHistoryCutShort",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
+  - name: all nodes report one overtaken reader
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_history_overtaken_readers{job="holdfast",instance="a"}', values: 0 0 1x5}
+      - {series: 'holdfast_history_overtaken_readers{job="holdfast",instance="b"}', values: 0 0 1x5}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastReaderOvertaken",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastReaderOvertaken",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
+
   - name: writes are refused for a minute
     interval: 1m
     input_series:
