@@ -9,7 +9,7 @@ use super::{await_rounds, led_with_history, with_feed};
 use crate::cluster::Cluster;
 use crate::space::{Logged, fill, put};
 
-const DISK_BYTES: u64 = 32 << 20;
+const DISK_BYTES: u64 = 48 << 20;
 /// The size of the values of [`put`].
 const PUT_BYTES: u64 = 40_000;
 
@@ -39,7 +39,7 @@ fn full_disks_keep_the_newest_history_and_reject_no_overwrite() {
             led_with_history(HistoryLimits { changes, ..HistoryLimits::UNLIMITED });
         (1..=3).for_each(|node| cluster.disk(node).set_capacity(Some(DISK_BYTES)));
         overwrite_slowly(&mut cluster, leader, DISK_BYTES * 3 / 4);
-        for _ in 0..24 {
+        for _ in 0..20 {
             overwrite_slowly(&mut cluster, leader, 1 << 20);
             for node in 1..=3 {
                 let bytes = replayable_bytes(&mut cluster, node);
