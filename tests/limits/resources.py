@@ -1,0 +1,133 @@
+"""Small volumes and memory cgroups, and a cluster whose nodes each have their own. The process must run in a sandbox."""
+
+import re
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness.checks import require, wait_until
+from harness.cluster import Cluster, memory_directory
+from harness.processes import attempt, run
+from harness.tools import Unavailable
+
+MIB = 1 << 20
+CGROUPS = Path("/sys/fs/cgroup")
+
+
+@dataclass(frozen=True)
+class Limit:
+    """What limits each node of a cluster."""
+
+    flags: Sequence[str]
+    # The size of the node's own ext4 volume, or 0 to use the work directory.
+    volume_bytes: int = 0
+    # The limit of the node's own memory cgroup, or 0 for no cgroup.
+    cgroup_bytes: int = 0
+
+
+@contextmanager
+def volume(mount_point: Path, size_bytes: int) -> Iterator[None]:
+    """Mounts a new ext4 file system. Its image is in memory if possible, and has no name once it is mounted."""
+    mount_point.mkdir()
+    with tempfile.NamedTemporaryFile(dir=memory_directory()) as image:
+        image.truncate(size_bytes)
+        run("mkfs.ext4", "-q", "-m0", "-b4096", "-N1024", image.name)
+        if (mounted := attempt("mount", "-oloop", image.name, mount_point)).returncode != 0:
+            raise Unavailable(f"cannot mount a loop device: {mounted.stderr}")
+    try:
+        yield
+    finally:
+        # The io_uring of a killed process keeps its files open for a moment.
+        run("umount", "--lazy", mount_point)
+
+
+@contextmanager
+def memory_cgroup(limit_bytes: int) -> Iterator[Path]:
+    """Creates a cgroup without swap, in which the kernel kills a process that needs more than `limit_bytes`."""
+    own = dict(re.findall(r"^\d+:(\w*):/(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE))
+    if "memory" in own:
+        parent = CGROUPS / "memory" / own["memory"]
+        limit, swap = "memory.limit_in_bytes", "memory.swappiness"
+    else:
+        # With cgroup v2, a group that has processes cannot have children with limits.
+        parent = CGROUPS / Path(own[""]).parent
+        limit, swap = "memory.max", "memory.swap.max"
+    with ExitStack() as cleanup:
+        try:
+            group = Path(tempfile.mkdtemp(prefix="holdfast-", dir=parent))
+            cleanup.callback(group.rmdir)
+            (group / limit).write_text(str(limit_bytes))
+        except OSError as error:
+            raise Unavailable(f"cannot create a memory cgroup in {parent}: {error}") from error
+        if (group / swap).exists():
+            (group / swap).write_text("0")
+        yield group
+
+
+class LimitedCluster(Cluster):
+    """Nodes that each run under `limit`. The cluster records their peak resident memory."""
+
+    def __init__(self, program: str, limit: Limit, size: int = 3) -> None:
+        super().__init__(program, size, limit.flags)
+        self.limit, self.cgroups = limit, dict[int, Path]()
+        self._resources, self._peak_bytes = ExitStack(), 0
+
+    def data(self, node: int) -> Path:
+        return self.directory / str(node) / "data"
+
+    def command(self, node: int) -> list[str]:
+        enter = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', f"{self.cgroups[node]}/cgroup.procs"] if self.cgroups else []
+        return [*enter, *super().command(node)]
+
+    @contextmanager
+    def running(self) -> Iterator["LimitedCluster"]:
+        with self._resources:
+            for node in self.nodes:
+                if self.limit.volume_bytes:
+                    self._resources.enter_context(volume(self.data(node).parent, self.limit.volume_bytes))
+                if self.limit.cgroup_bytes:
+                    self.cgroups[node] = self._resources.enter_context(memory_cgroup(self.limit.cgroup_bytes))
+            with super().running():
+                yield self
+
+    def destroy(self) -> None:
+        killed = [node for node, group in self.cgroups.items() if was_out_of_memory(group)]
+        self.kill(*self.processes)
+        self._resources.close()
+        super().destroy()
+        require(not killed, f"the kernel killed the nodes {killed} at the memory limit of their cgroups")
+
+    def stop(self, *nodes: int) -> None:
+        self.peak_bytes()
+        super().stop(*nodes)
+
+    def kill(self, *nodes: int) -> None:
+        self.peak_bytes()
+        super().kill(*nodes)
+
+    def replace(self, node: int) -> None:
+        """Replaces a member with an empty node that has the same ID."""
+        self.kill(node)
+        shutil.rmtree(self.data(node))
+        self.start(node, flags=["--join"])
+        wait_until(f"node {node} is replaced", lambda: self._tries_to_replace(node), 90)
+
+    def peak_bytes(self) -> int:
+        """The highest resident memory of any process so far."""
+        for process in self.processes.values():
+            if process.poll() is None:
+                peaks = re.findall(r"^VmHWM:\s+(\d+) kB$", Path(f"/proc/{process.pid}/status").read_text(), re.MULTILINE)
+                self._peak_bytes = max([self._peak_bytes, *(int(kib) << 10 for kib in peaks)])
+        return self._peak_bytes
+
+    def _tries_to_replace(self, node: int) -> bool:
+        self.require_running()
+        return self.succeeds("member", "replace", str(node), "--timeout=60s")
+
+
+def was_out_of_memory(group: Path) -> bool:
+    events = next(path for path in (group / "memory.oom_control", group / "memory.events") if path.exists())
+    return not re.search(r"^oom_kill 0$", events.read_text(), re.MULTILINE)
