@@ -17,6 +17,7 @@
 //! - [`outsiders`]: clients that must never get a value, in the `outsider` profile;
 //! - [`overload`]: greedy, slow and quiet clients of small nodes, in the `overload` profile;
 //! - [`quotas`]: writes under quotas, in the `quota` profile;
+//! - [`capacity`]: cycles that fill and drain the disks or the memory, in the `capacity` profile;
 //! - [`sites`]: the staleness bound and leader priorities, in the `sites` profile;
 //! - [`degraded`]: lasting faults and bounds on the service during them;
 //! - [`old_terms`], [`elections`]: messages from earlier terms, and the check of election quorums;
@@ -36,6 +37,7 @@
 
 pub mod access;
 pub mod append_checker;
+pub mod capacity;
 pub mod catches;
 pub mod client;
 pub mod cluster_time;

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tests::sim::{Options, Profile, Report, Summary, run, run_script};
 
+mod capacity;
 mod degraded;
 mod healing;
 mod regressions;

@@ -76,6 +76,8 @@ pub enum Event {
     Access,
     /// The clients of the `degraded` profile act, and its bounds are checked.
     Degraded,
+    /// The driver of the `capacity` profile takes its next step.
+    Capacity,
     /// The next fault is injected.
     Fault,
     /// A paused process resumes.
@@ -158,7 +160,7 @@ impl Context {
             kv_checker: KvChecker::default(),
             import_checker: ImportChecker::default(),
             cluster_time: ClusterTime::new(plan.drift_ppm),
-            watch_checker: WatchChecker::new(plan.has_import),
+            watch_checker: WatchChecker::new(plan.has_import || plan.capacity.is_some()),
             znode_checker: ZnodeChecker::default(),
             election_checker: ElectionChecker::default(),
             enforcement: Enforcement::default(),

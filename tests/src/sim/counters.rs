@@ -26,6 +26,10 @@ pub struct Counters {
     pub history_pages: u64,
     /// Nodes that discarded their data to make room for a snapshot.
     pub discards: u64,
+    /// Log files that running nodes returned to the file system.
+    pub log_files_returned: u64,
+    /// Power failures within a few disk operations of such a return.
+    pub interrupted_returns: u64,
     /// Append requests that a follower rejected.
     pub appends_rejected: u64,
     /// Processes that exited after an injected disk error.

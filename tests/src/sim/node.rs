@@ -590,7 +590,7 @@ impl Node {
             ..engine::Options::default()
         };
         options.caches_segments = options.seed[0].is_multiple_of(2);
-        if self.plan.scenario.is_some() {
+        if self.plan.has_default_settings() {
             let engine::Options { slot_bytes, marked_kind, on_damage, seed, .. } = options;
             let defaults = engine::Options::default();
             options = engine::Options { slot_bytes, marked_kind, on_damage, seed, ..defaults };
@@ -667,7 +667,7 @@ impl Node {
         raft.append_bytes_max = *self.random.pick(&[8 << 10, 64 << 10, 1 << 20]);
         raft.window_bytes_max = u64::from(raft.append_bytes_max) * (1 + self.random.below(8));
         let mut history = history_limits(&mut self.random);
-        if self.plan.scenario.is_some() {
+        if self.plan.has_default_settings() {
             // The entry cache stays small, because debug assertions visit all of it in every turn.
             let (entry_bytes_max, cache_bytes_max) = (raft.entry_bytes_max, 16 << 10);
             raft = raft::Config { entry_bytes_max, cache_bytes_max, ..raft::Config::new(self.id) };
@@ -943,6 +943,7 @@ impl Node {
         }
         self.deliver(ctx);
         self.observe(ctx);
+        self.interrupt_file_returns(ctx);
         self.run_lease_workload(ctx);
         self.run_kv_workload(ctx);
         self.run_quota_workload(ctx);
@@ -959,6 +960,17 @@ impl Node {
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);
         Ok(())
+    }
+
+    /// Counts the log files that the turn has begun to return, and sometimes cuts the power right after.
+    fn interrupt_file_returns(&mut self, ctx: &mut Context) {
+        let returned = self.process.as_ref().map_or(0, |it| it.fuse.take_returned_files());
+        ctx.counters.log_files_returned += returned;
+        if returned > 0 && !ctx.faults_stopped && self.random.chance(self.plan.crash_in_start_ppm) {
+            ctx.counters.interrupted_returns += 1;
+            let operations = self.random.within(&(1..=4));
+            self.burn_fuse(operations);
+        }
     }
 
     /// Closes peer links at the replica's request. Closing a link to a current member fails the

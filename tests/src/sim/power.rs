@@ -18,6 +18,8 @@ use engine::disk::{Class, Completion, Disk, FileId, Op, Tag, Wake};
 pub struct Fuse {
     left: Arc<AtomicU64>,
     blown: Arc<AtomicBool>,
+    /// The renames of log files to tombstones, with which their return begins.
+    returned_files: Arc<AtomicU64>,
 }
 
 impl Fuse {
@@ -28,7 +30,8 @@ impl Fuse {
     pub fn new(operations: Option<u64>) -> Fuse {
         let left = operations.unwrap_or(u64::MAX);
         assert!(left > 0);
-        Fuse { left: Arc::new(AtomicU64::new(left)), blown: Arc::default() }
+        let left = Arc::new(AtomicU64::new(left));
+        Fuse { left, blown: Arc::default(), returned_files: Arc::default() }
     }
 
     /// Makes the power fail at the `operations`-th disk operation from now. Has no effect if the
@@ -41,6 +44,11 @@ impl Fuse {
     /// Whether the power has failed.
     pub fn is_blown(&self) -> bool {
         self.blown.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of log files whose return has begun since the last call.
+    pub fn take_returned_files(&self) -> u64 {
+        self.returned_files.swap(0, Ordering::Relaxed)
     }
 
     /// Counts an operation. Returns true if the power fails with it.
@@ -86,6 +94,9 @@ impl Disk for Power {
         self.in_flight.insert(tag);
         if self.fuse.is_blown() {
             return;
+        }
+        if matches!(&op, Op::Rename { to, .. } if to.strip_suffix(".del").is_some()) {
+            self.fuse.returned_files.fetch_add(1, Ordering::Relaxed);
         }
         self.handle.submit(class, tag, op);
         if self.fuse.burn() {

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use engine::disk::simulated::SimFaults;
 
+use self::capacity::CapacityPlan;
 use self::corruption::Corruption;
 use self::degraded::{Condition, Scenario};
 use self::fault::{CRASH_FAULTS, DISK_FAULTS, PARTITION_FAULTS};
@@ -16,6 +17,7 @@ use super::fault_budget::Guarantee;
 use super::network::NetFaults;
 use super::random::Random;
 
+pub mod capacity;
 pub mod corruption;
 pub mod degraded;
 mod fault;
@@ -75,11 +77,14 @@ pub enum Profile {
     Quota,
     /// The faults of `Chaos`, on nodes with small limits and [greedy clients](super::overload).
     Overload,
+    /// A client [fills and drains](super::capacity) small disks or a small memory limit, while
+    /// members restart and are replaced.
+    Capacity,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 20] = [
+    pub const ALL: [(&'static str, Profile); 21] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -100,6 +105,7 @@ impl Profile {
         ("sites", Profile::Sites),
         ("quota", Profile::Quota),
         ("overload", Profile::Overload),
+        ("capacity", Profile::Capacity),
     ];
 
     /// Looks up a profile by name.
@@ -115,7 +121,7 @@ impl Profile {
 
     fn faults(self) -> Vec<(Fault, u32)> {
         match self {
-            Profile::Calm | Profile::Slow | Profile::Degraded => Vec::new(),
+            Profile::Calm | Profile::Slow | Profile::Degraded | Profile::Capacity => Vec::new(),
             Profile::Crash | Profile::Terms | Profile::Outsider => CRASH_FAULTS.to_vec(),
             Profile::Partition => PARTITION_FAULTS.to_vec(),
             Profile::Sites => [PARTITION_FAULTS, CRASH_FAULTS].concat(),
@@ -331,7 +337,8 @@ pub struct Plan {
     pub drift_ppm: u64,
     /// Fraction of event-loop iterations that suffer a scheduling delay, in parts per million.
     pub hiccup_ppm: u32,
-    /// Fraction of starts that are interrupted by a power failure, in parts per million.
+    /// Fraction of starts, and of returns of log files, that are interrupted by a power failure,
+    /// in parts per million.
     pub crash_in_start_ppm: u32,
     /// Size of one log file (slot), in bytes.
     pub slot_bytes: u64,
@@ -359,6 +366,9 @@ pub struct Plan {
     pub has_outsiders: bool,
     /// The scenario of the `degraded` profile. With one, the nodes have their default settings.
     pub scenario: Option<Scenario>,
+    /// The limit and the data of the `capacity` profile. With them, the nodes have their default
+    /// settings.
+    pub capacity: Option<CapacityPlan>,
     /// Whether the nodes run the [import workload](super::import).
     pub has_import: bool,
     /// Whether the nodes run the [quota workload](super::quotas).
@@ -392,6 +402,9 @@ impl Plan {
         }
         if profile == Profile::Degraded {
             return Plan::of_scenario(Scenario::of_seed(seed), seed);
+        }
+        if profile == Profile::Capacity {
+            return Plan::of_capacity(seed);
         }
         if profile == Profile::Outsider {
             return Plan::new(Profile::Crash, seed).with_outsiders(seed);
@@ -446,6 +459,7 @@ impl Plan {
             users_from_us: 0,
             has_outsiders: false,
             scenario: None,
+            capacity: None,
             has_import: false,
             has_quotas: false,
             has_overload: false,
@@ -588,6 +602,40 @@ impl Plan {
         }
     }
 
+    /// A run that lasts until its cycles end. One ordinary client adds a history whose
+    /// linearizability is checked. It has no watches, because a full node compacts at once.
+    fn of_capacity(seed: u64) -> Plan {
+        const DURATION_US: u64 = 20_000_000;
+        const REQUESTS: u64 = 60;
+        let mut random = Random::new(seed ^ 0x6675_6c6c);
+        Plan {
+            profile: Profile::Capacity,
+            capacity: Some(CapacityPlan::of_seed(seed)),
+            nodes: 3,
+            duration_us: DURATION_US,
+            requests: REQUESTS,
+            clients: 1,
+            workers: 2,
+            watchers: 0,
+            think_us: think_us(2, DURATION_US, REQUESTS),
+            ops: vec![(OpKind::Put, 1), (OpKind::Get, 2), (OpKind::Cas, 1)],
+            value_bytes: 8..=64,
+            fault_us: 10_000..=300_000,
+            crash_in_start_ppm: *random.pick(&[0, 30_000]),
+            slot_bytes: CapacityPlan::SLOT_BYTES,
+            // The default under `--space-max`.
+            checkpoint_interval_bytes: CapacityPlan::DISK_BYTES / 8,
+            turn_keys: random.within(&(200..=2_000)),
+            pinned_ppm: 0,
+            quiet_period: None,
+            lease_pause_us_max: None,
+            has_local_watch_workload: false,
+            has_replay_workload: false,
+            has_znode_workload: false,
+            ..Plan::new(Profile::Calm, seed)
+        }
+    }
+
     /// A short run without faults, in which a cluster of `nodes` goes through one `episode`.
     pub fn of_episode(episode: Episode, nodes: usize, seed: u64) -> Plan {
         const DURATION_US: u64 = 3_000_000;
@@ -606,7 +654,12 @@ impl Plan {
 
     /// Whether the membership changes during the run.
     pub fn changes_members(&self) -> bool {
-        self.operator_plan.is_some() || self.healing_plan.is_some()
+        self.operator_plan.is_some() || self.healing_plan.is_some() || self.capacity.is_some()
+    }
+
+    /// Whether the nodes have the settings of production instead of random ones.
+    pub fn has_default_settings(&self) -> bool {
+        self.scenario.is_some() || self.capacity.is_some()
     }
 
     /// Whether leaders serve reads under a lease.
@@ -680,6 +733,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Outsider
         | Profile::Quota
         | Profile::Overload
+        | Profile::Capacity
         | Profile::Sites => 0,
     }
 }
@@ -816,8 +870,8 @@ impl Plan {
 
     /// The minimum numbers of successful requests and injected faults for this run.
     pub fn minimum(&self) -> MinimumActivity {
-        if self.scenario.is_some() {
-            // A scenario has its own bounds on progress.
+        if self.scenario.is_some() || self.capacity.is_some() {
+            // These runs have their own bounds on progress.
             MinimumActivity { ops: 0, faults: 0 }
         } else if self.has_outsiders || self.has_overload {
             MinimumActivity { ops: 300, faults: 3 }

@@ -185,6 +185,8 @@ impl Summary {
             ("snapshot chunks", counters.snapshot_chunks),
             ("history pages", counters.history_pages),
             ("nodes that discarded their data", counters.discards),
+            ("log files returned", counters.log_files_returned),
+            ("power failures while returning log files", counters.interrupted_returns),
             ("appends rejected", counters.appends_rejected),
             ("lease operations", counters.lease_results),
             ("turns that held requests", counters.turns_with_hold),

@@ -10,6 +10,7 @@ use engine::disk::simulated::SimFaults;
 use raft::NodeId;
 
 use super::access::Access;
+use super::capacity::Capacity;
 use super::client::{Client, ClientPhase};
 use super::context::{Context, Event};
 use super::degraded::Degraded;
@@ -110,6 +111,9 @@ struct World {
     /// The scenario of the `degraded` profile, while it lasts. Its clients are the last elements of
     /// `clients`.
     degraded: Option<Degraded>,
+    /// The cycles of the `capacity` profile, while they last. Their client is the last element of
+    /// `clients`.
+    capacity: Option<Capacity>,
     nemesis: Nemesis,
     random: Random,
     recorder: Recorder,
@@ -194,6 +198,11 @@ impl World {
             ctx.schedule.at(0, Event::Degraded);
             degraded
         });
+        let capacity = plan.capacity.map(|capacity_plan| {
+            clients.push(Client::driven(plan.clients, &plan, random.split()));
+            ctx.schedule.at(0, Event::Capacity);
+            Capacity::new(capacity_plan, random.split())
+        });
         ctx.old_terms = (plan.profile == Profile::Terms).then(|| OldTerms::new(random.split()));
         let is_script = script.is_some();
         let mut nemesis = Nemesis::new(&plan, random.split(), script);
@@ -221,6 +230,7 @@ impl World {
             healing,
             access,
             degraded,
+            capacity,
             nemesis,
             random,
             recorder: Recorder::default(),
@@ -290,6 +300,10 @@ impl World {
             }
             Event::Degraded => {
                 self.run_degraded();
+                Ok(())
+            }
+            Event::Capacity => {
+                self.run_capacity();
                 Ok(())
             }
             Event::Fault => {
@@ -478,17 +492,21 @@ impl World {
         let actions = operator.tick(client, &self.nodes, &mut self.ctx);
         self.ctx.schedule.after(OPERATOR_US, Event::Operator);
         for action in actions {
-            self.ctx.note(&[], || format!("operator action: {action:?}"));
-            match action {
-                MachineAction::Install(node, peers) => {
-                    self.destroy(node);
-                    let faults = self.disk_faults();
-                    self.node(node).replace_disk(peers, faults);
-                    let soon_us = self.random.below(500_000);
-                    self.ctx.schedule.after(soon_us, Event::Boot { node });
-                }
-                MachineAction::Destroy(node) => self.destroy(node),
+            self.change_machine(action);
+        }
+    }
+
+    fn change_machine(&mut self, action: MachineAction) {
+        self.ctx.note(&[], || format!("operator action: {action:?}"));
+        match action {
+            MachineAction::Install(node, peers) => {
+                self.destroy(node);
+                let faults = self.disk_faults();
+                self.node(node).replace_disk(peers, faults);
+                let soon_us = self.random.below(500_000);
+                self.ctx.schedule.after(soon_us, Event::Boot { node });
             }
+            MachineAction::Destroy(node) => self.destroy(node),
         }
     }
 
@@ -660,6 +678,7 @@ impl World {
 
     fn is_phase_done(&self) -> bool {
         match self.phase {
+            Phase::Faults if self.capacity.is_some() => false,
             Phase::Faults => {
                 let has_time = self.ctx.now_us() < self.phase_ends_us;
                 self.ctx.now_us() >= self.plan.duration_us && !(has_time && self.is_below_minimum())

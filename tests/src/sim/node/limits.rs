@@ -11,6 +11,7 @@ use service::inbox::{Batching, Kinds};
 use crate::sim::overload::STATE_BYTES_MAX;
 use crate::sim::power::Power;
 use crate::sim::profile::Plan;
+use crate::sim::profile::capacity::{CapacityPlan, Resource};
 
 /// The sizes that a process starts with.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +35,11 @@ impl Sizes {
         if !plan.has_overload {
             let client_bytes_max = Budget::BYTES_MAX_DEFAULT;
             let queue_bytes_max = usize::try_from(client_bytes_max).unwrap_or(usize::MAX);
-            return Sizes { memory: MemoryLimits::NONE, client_bytes_max, queue_bytes_max };
+            let memory = match plan.capacity.map(|capacity| capacity.resource) {
+                Some(Resource::Memory) => MemoryLimits::strict(CapacityPlan::MEMORY_BYTES),
+                Some(Resource::Disk) | None => MemoryLimits::NONE,
+            };
+            return Sizes { memory, client_bytes_max, queue_bytes_max };
         }
         Sizes {
             // The state may use half of a small limit.

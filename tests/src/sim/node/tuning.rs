@@ -10,6 +10,10 @@ use crate::sim::profile::{Plan, Profile};
 /// Returns the tuning of one process. `variant` differs between nodes, and between their starts.
 pub(super) fn pick(plan: &Plan, variant: u64, ctx: &Context) -> Tuning {
     let mut tuning = Tuning { turn_keys: plan.turn_keys, ..Tuning::default() };
+    if plan.capacity.is_some() {
+        // The states are large enough for the step sizes and thresholds of production.
+        return tuning;
+    }
     if plan.scenario.is_none() && plan.turn_keys.is_multiple_of(4) {
         // A small window makes the few clients of a run queue in the scheduler.
         tuning.window_bytes_max = 64 * usize::try_from(plan.turn_keys).unwrap_or(1);

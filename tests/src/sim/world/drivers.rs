@@ -2,9 +2,9 @@
 
 use raft::NodeId;
 
-use super::World;
+use super::{PHASE_TIMEOUT_US, World};
 use crate::sim::context::Event;
-use crate::sim::degraded;
+use crate::sim::{capacity, degraded};
 
 /// Interval at which the clients of the credential rotation workload act, in microseconds.
 const ACCESS_US: u64 = 5_000;
@@ -30,6 +30,20 @@ impl World {
             self.ctx.schedule.after(degraded::TICK_US, Event::Degraded);
             if let Some(action) = degraded.tick(&mut self.nodes, processes, &mut self.ctx) {
                 self.carry_out(action);
+            }
+        }
+    }
+
+    /// The cycles have their own deadlines, so the phase lasts as long as they do.
+    pub(super) fn run_capacity(&mut self) {
+        let process = self.clients.last_mut().expect("the cycles have a client");
+        self.phase_ends_us = self.ctx.now_us() + PHASE_TIMEOUT_US;
+        if self.capacity.take_if(|capacity| capacity.is_done()).is_some() {
+            process.replace_core(&mut self.ctx);
+        } else if let Some(capacity) = &mut self.capacity {
+            self.ctx.schedule.after(capacity::TICK_US, Event::Capacity);
+            if let Some(action) = capacity.tick(&mut self.nodes, process, &mut self.ctx) {
+                self.change_machine(action);
             }
         }
     }

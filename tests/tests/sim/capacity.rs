@@ -1,0 +1,35 @@
+//! The life cycle at a limit: each seed fills and drains a cluster ten times.
+
+use tests::sim::profile::capacity::{CapacityPlan, Resource};
+use tests::sim::{Profile, Summary};
+
+use super::run_seed;
+
+fn run_cycles(seed: u64, resource: Resource) -> Summary {
+    assert_eq!(CapacityPlan::of_seed(seed).resource, resource);
+    let mut summary = Summary::default();
+    summary.add(&run_seed(Profile::Capacity, seed), true);
+    assert_eq!(summary.requests("cycle", "completed"), CapacityPlan::CYCLES as u64, "{summary}");
+    assert_eq!(summary.number("members promoted"), 2, "{summary}");
+    summary
+}
+
+/// Regression test: a node never deleted a log file, so the checkpoints of a node that had been full
+/// of large values had no space for many keys.
+#[test]
+fn disk_that_was_full_of_values_has_space_for_keys() {
+    let summary = run_cycles(1, Resource::Disk);
+    assert!(summary.number("log files returned") > 0, "{summary}");
+}
+
+#[test]
+fn disk_that_was_full_of_keys_has_space_for_values() {
+    run_cycles(0, Resource::Disk);
+}
+
+/// Regression test: a leader with full memory refused the session and the lock of the consumer that
+/// would have drained it.
+#[test]
+fn memory_that_is_full_admits_consumers_and_serves_any_later_data() {
+    run_cycles(5, Resource::Memory);
+}
