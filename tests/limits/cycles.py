@@ -92,7 +92,7 @@ def memory_figures(cluster: LimitedCluster) -> Iterator[Figure]:
 
 def run_cycles(program: str, limit: Limit, shapes: Sequence[Shape]) -> Iterator[Figure]:
     """Runs one cycle for each of `EVENTS`. Every cycle must meet the targets, not only the last one."""
-    capacities = {shape: new_node_capacity(program, limit, shape) for shape in shapes}
+    capacities = {shape: new_node_capacity(program, limit, shape) for shape in dict.fromkeys(shapes)}
     ratios, refused = [], 0
     with LimitedCluster(program, limit).running() as cluster, connect(cluster) as records:
         for number, event, shape in zip(itertools.count(1), EVENTS, itertools.cycle(shapes)):

@@ -17,8 +17,6 @@ POSITION_KEY = "position"
 RECORD_KEY_BYTES = len(record_key(PREFIX, 0))
 # What a record adds to the size of a write, besides its key and its value.
 OPERATION_BYTES = 48
-# The size of one write. It is small against every limit, so that a fill ends close to the limit.
-BATCH_BYTES = 96 << 10
 CONSUMED_RECORDS = 20
 TIMEOUT_S = 60
 RETRY_S = 0.1
@@ -30,16 +28,16 @@ class Shape:
     value_bytes: int
     # The length of random keys, or 0 for appended records.
     key_bytes: int = 0
+    # The size of one write. It must be small against the limit, so that a fill ends close to that limit.
+    batch_bytes: int = 96 << 10
 
     @property
     def batch_size(self) -> int:
-        return max(1, BATCH_BYTES // (OPERATION_BYTES + self.value_bytes + (self.key_bytes or RECORD_KEY_BYTES)))
+        return max(1, self.batch_bytes // (OPERATION_BYTES + self.value_bytes + (self.key_bytes or RECORD_KEY_BYTES)))
 
 
 LARGE = Shape("large values", 90_000)
 MEDIUM = Shape("medium values", 1_000)
-# The longest value that a node keeps in memory.
-INLINE = Shape("64-byte records", 64)
 TINY = Shape("tiny records", 8)
 LONG_KEYS = Shape("random 200-byte keys", 8, 200)
 HUGE_KEYS = Shape("random 2,000-byte keys", 100, 2_000)

@@ -79,7 +79,7 @@ def idle_after_drain(program: str) -> Iterator[Figure]:
 def checkpoint_reserve(program: str) -> Iterator[Figure]:
     """The short interval gives the node its two checkpoints. Until it has them, it also reserves their space."""
     with Cluster(program, size=1, flags=["--checkpoint-interval-bytes=64MiB"]).running() as cluster, connect(cluster) as records:
-        records.fill(Shape("256-byte records", 256), 0, until=1_000_000)
+        records.fill(Shape("256-byte records", 256, batch_bytes=MIB // 2), 0, until=1_000_000)
         require(len(records.stored) >= 1_000_000, f"the node stores only {len(records.stored)} records: {records.refusal}")
         checkpoints = cluster.data(1) / "ckpt"
 
