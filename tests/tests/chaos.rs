@@ -44,6 +44,13 @@ fn encrypted_writes_survive_power_cuts_without_the_leaders_disk() {
 }
 
 #[test]
+fn power_cuts_while_log_files_are_returned_lose_no_acknowledged_write() {
+    if can_cut_power() {
+        expect("power --return-files --seed 5 --cuts 3 --io syscall", 0, "no data lost");
+    }
+}
+
+#[test]
 fn power_cuts_lose_no_synced_entry_of_a_wal() {
     if can_cut_power() {
         expect("power --wal --seed 3 --cuts 4 --io syscall", 0, "no data lost");

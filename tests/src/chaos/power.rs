@@ -7,6 +7,8 @@
 //! The seed selects the values and the losses. Timing decides which writes a cut interrupts, but
 //! not the verdict: a correct node passes with any timing. If the seed is a multiple of 3, the data
 //! directories are encrypted, and every start after a cut rotates the key.
+//!
+//! With `--return-files`, the cuts interrupt the [return of log files](returns).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,10 +25,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::ledger::Ledger;
+use self::returns::Returns;
 use crate::cluster::{Observe, WAIT_TIMEOUT, poll_for};
 use crate::sim::random::Random;
 
 mod ledger;
+mod returns;
 mod wal;
 
 /// The argument with which this executable must run [`kit::disk::serve`].
@@ -34,8 +38,8 @@ pub const DISK_SERVER: &str = "disk-server";
 
 /// Small log files, frequent checkpoints and a short history, so that cuts also interrupt
 /// checkpoints, garbage collection and the reuse of log files.
-const FLAGS: &str = "--slot-bytes 1MiB --value-bytes-max 64KiB --checkpoint-interval-bytes 4MiB \
-                     --history-bytes-max 1MiB";
+const FLAGS: &str = "--slot-bytes 1MiB --value-bytes-max 64KiB --history-bytes-max 1MiB";
+const CHECKPOINT_INTERVAL: &str = "4MiB";
 const WRITERS: usize = 8;
 
 /// Cuts the power of all nodes' disks under load, and checks that no acknowledged write is lost.
@@ -64,6 +68,10 @@ pub struct Options {
     /// Test the library `engine::Wal` in place of nodes.
     #[arg(long, conflicts_with = "nodes")]
     wal: bool,
+    /// Keep growing and draining the data, and cut the power while the nodes return log files to
+    /// the file system or create them again. Only the cuts during a return count toward --cuts.
+    #[arg(long, conflicts_with = "wal")]
+    return_files: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -95,13 +103,15 @@ pub struct Report {
     cached_blocks: u64,
     acknowledged: u64,
     is_encrypted: bool,
+    returns: Option<returns::Counts>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { cuts, cached_blocks, acknowledged, is_encrypted } = self;
+        let Report { cuts, cached_blocks, acknowledged, is_encrypted, returns } = self;
         writeln!(f, "storage    {}", if *is_encrypted { "encrypted" } else { "plaintext" })?;
         writeln!(f, "faults     {cuts} power cuts, with {cached_blocks} blocks not flushed")?;
+        returns.iter().try_for_each(|counts| writeln!(f, "log files  {counts}"))?;
         write!(f, "writes     {acknowledged} acknowledged, no data lost")
     }
 }
@@ -122,7 +132,10 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
 
     let site = Arc::new(Mounts(disks.iter().map(|disk| disk.path().to_owned()).collect()));
     let layout = Layout::new(program, options.nodes).map_err(|error| error.to_string())?;
-    let flags = FLAGS.split_whitespace().chain(["--io", &options.io]);
+    let interval =
+        if options.return_files { returns::CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
+    let flags = ["--io", &options.io, "--checkpoint-interval-bytes", interval];
+    let flags = FLAGS.split_whitespace().chain(flags);
     let mut layout = layout.at(site).flags(flags);
     let key_file = options.seed.is_multiple_of(3).then(|| dir.path().join("data.key"));
     if let Some(file) = &key_file {
@@ -132,9 +145,14 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     let cluster = Cluster::new(layout).without_deadline();
     let mut random = Random::new(options.seed);
     let ledger = Arc::new(Mutex::new(Ledger::new(random.split())));
+    let directories = cluster.ids().into_iter().map(|id| cluster.data(id)).collect();
+    let returns = options.return_files.then(|| Returns::new(directories, random.split()));
     let mut test =
-        PowerTest { cluster, disks, key_file, ledger, random, report: Report::default() };
-    for round in 0..options.cuts {
+        PowerTest { cluster, disks, key_file, ledger, returns, random, report: Report::default() };
+    for round in 0.. {
+        if test.returns.as_ref().map_or(round, |it| it.counts.in_returns) >= options.cuts {
+            break;
+        }
         if let Err(reason) = test.round(round, options.ignore_flushes).await {
             let log = |id| format!("\n--- log of node {id}\n{}", test.cluster.log(id));
             let logs: String = test.cluster.ids().into_iter().map(log).collect();
@@ -143,7 +161,8 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     }
     let acknowledged = test.ledger.lock().acknowledged();
     let is_encrypted = test.cluster.log(1).contains("the data directory is encrypted");
-    Ok(Report { acknowledged, is_encrypted, ..test.report })
+    let returns = test.returns.map(|returns| returns.counts);
+    Ok(Report { acknowledged, is_encrypted, returns, ..test.report })
 }
 
 struct PowerTest {
@@ -152,6 +171,7 @@ struct PowerTest {
     disks: Vec<Disk>,
     key_file: Option<PathBuf>,
     ledger: Arc<Mutex<Ledger>>,
+    returns: Option<Returns>,
     random: Random,
     report: Report,
 }
@@ -166,6 +186,7 @@ impl PowerTest {
         }
         // Losing the whole cache exposes a missing flush most surely; random loss tears frames.
         let leader = self.cut_under_load(round.is_multiple_of(2)).await?;
+        self.cut_resumed_returns(leader).await?;
         if round % 3 == 2 {
             self.cut_during_startup(leader).await?;
         }
@@ -188,7 +209,17 @@ impl PowerTest {
         }
         wait_until("the writes make progress", || self.ledger.lock().acknowledged() >= goal)
             .await?;
-        self.cut_power(leader, loses_all)?;
+        let mut first = None;
+        if let Some(returns) = &mut self.returns {
+            writers.spawn(returns::compact(client));
+            first = returns.grow(&self.ledger).await?;
+            if first.is_none() {
+                Returns::drain(&self.ledger).await?;
+                delay_flushes(&self.disks, returns::FLUSH_DELAY)?;
+                first = Some(returns.wait_for_return().await?);
+            }
+        }
+        self.cut_power(first, leader, loses_all)?;
 
         // A minority may keep running, because it cannot elect a leader and so never writes.
         let (cluster, mut exited) = (&mut self.cluster, Vec::new());
@@ -206,17 +237,38 @@ impl PowerTest {
         Ok(leader)
     }
 
+    /// While the cuts interrupt returns, restarts the nodes and interrupts the next one.
+    async fn cut_resumed_returns(&mut self, leader: u64) -> Result<(), String> {
+        while let Some(returns) = &mut self.returns
+            && returns.inspect_cut()
+        {
+            delay_flushes(&self.disks, returns::FLUSH_DELAY)?;
+            self.cluster.start_all();
+            let first = returns.wait_for_resumed_return().await;
+            let loses_all = self.random.chance(500_000);
+            self.cut_power(first, leader, loses_all)?;
+            self.restore_power()?;
+        }
+        Ok(())
+    }
+
     async fn cut_during_startup(&mut self, leader: u64) -> Result<(), String> {
         self.cluster.start_all();
         sleep(Duration::from_millis(self.random.skewed(&(5..=400)))).await;
-        self.cut_power(leader, false)?;
+        self.cut_power(None, leader, false)?;
         self.restore_power()
     }
 
-    /// The leader's disk fails last, so that the leader has time to acknowledge a write wrongly.
-    fn cut_power(&mut self, leader: u64, loses_all: bool) -> Result<(), String> {
+    /// The disk of the node `first` fails first. Otherwise the leader's disk fails last, so that the
+    /// leader has time to acknowledge a write wrongly.
+    fn cut_power(
+        &mut self,
+        first: Option<u64>,
+        leader: u64,
+        loses_all: bool,
+    ) -> Result<(), String> {
         let mut disks: Vec<(u64, &Disk)> = (1..).zip(&self.disks).collect();
-        disks.sort_by_key(|(id, _)| *id == leader);
+        disks.sort_by_key(|(id, _)| (Some(*id) != first, *id == leader));
         for (_, disk) in disks {
             let (seed, tears) = (self.random.number(), disk.survives_torn_blocks());
             let loss = if loses_all { Loss::All } else { Loss::Random { seed, tears } };
@@ -228,9 +280,14 @@ impl PowerTest {
 
     fn restore_power(&mut self) -> Result<(), String> {
         self.cluster.kill_all();
+        delay_flushes(&self.disks, Duration::ZERO)?;
         self.key_file.iter().try_for_each(|file| write_keys(file, self.report.cuts))?;
         self.disks.iter_mut().try_for_each(Disk::restore_power).map_err(disk_error)
     }
+}
+
+fn delay_flushes(disks: &[Disk], delay: Duration) -> Result<(), String> {
+    disks.iter().try_for_each(|disk| disk.delay_flushes(delay)).map_err(disk_error)
 }
 
 /// Writes a key file with two keys, whose order changes with each of the `cuts`.

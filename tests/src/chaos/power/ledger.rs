@@ -10,13 +10,19 @@ use parking_lot::Mutex;
 
 use crate::sim::random::Random;
 
-/// The number of keys above which the writers delete one for each put.
+/// The initial value of [`Ledger::present_max`].
 const PRESENT_MAX: usize = 200;
 const VALUE_BYTES_MAX: u64 = 60_000;
+/// Only the keys whose number is a multiple of this have long values.
+const LONG_VALUE_STRIDE: u64 = 3;
 
 pub(super) struct Ledger {
     random: Random,
     next: u64,
+    /// The distance between the numbers of consecutive keys.
+    stride: u64,
+    /// The number of keys above which the writers delete instead of putting.
+    present_max: usize,
     present: Vec<u64>,
     /// The keys that were deleted since the last check.
     deleted: Vec<u64>,
@@ -25,7 +31,15 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(random: Random) -> Ledger {
-        Ledger { random, next: 0, present: Vec::new(), deleted: Vec::new(), acknowledged: 0 }
+        Ledger {
+            random,
+            next: 0,
+            stride: 1,
+            present_max: PRESENT_MAX,
+            present: Vec::new(),
+            deleted: Vec::new(),
+            acknowledged: 0,
+        }
     }
 
     /// The number of acknowledged puts and deletes.
@@ -33,13 +47,24 @@ impl Ledger {
         self.acknowledged
     }
 
+    /// The number of keys that must exist.
+    pub(super) fn present(&self) -> usize {
+        self.present.len()
+    }
+
+    /// Makes the writers grow or shrink the data to `keys` keys, with long values only.
+    pub(super) fn resize(&mut self, keys: usize) {
+        (self.present_max, self.stride) = (keys, LONG_VALUE_STRIDE);
+        self.next = self.next.next_multiple_of(LONG_VALUE_STRIDE);
+    }
+
     /// Takes the next key to write, and whether to delete it.
     fn take_key(&mut self) -> (u64, bool) {
-        if self.present.len() > PRESENT_MAX {
+        if self.present.len() > self.present_max {
             // Deleting at random leaves live values in old log files, for the garbage collector.
             return (self.present.swap_remove(self.random.index(self.present.len())), true);
         }
-        self.next += 1;
+        self.next += self.stride;
         (self.next, false)
     }
 }
@@ -90,6 +115,6 @@ fn key(number: u64) -> String {
 fn value(number: u64) -> Vec<u8> {
     let bytes = Random::new(number).within(&(8..=VALUE_BYTES_MAX));
     // Most values are short, so that some frames fit in one block.
-    let words = if number.is_multiple_of(3) { bytes / 8 } else { bytes / 800 + 1 };
+    let words = if number.is_multiple_of(LONG_VALUE_STRIDE) { bytes / 8 } else { bytes / 800 + 1 };
     number.to_le_bytes().repeat(usize::try_from(words).expect("a value is small"))
 }
