@@ -54,6 +54,13 @@ CONTAINER_CHECKS = {
     "helm-disasters": 840,
     "helm-restore": 840,
 }
+# What loses its power in `holdfast-chaos power`: the flags, the number of cuts, and the seconds.
+POWER_SUBJECTS = {
+    "1": ("--nodes 1", 90, 150),
+    "3": ("--nodes 3", 30, 150),
+    "wal": ("--wal", 100, 60),
+    "returns": ("--return-files", 50, 100),
+}
 BUILD = "cargo test --workspace --no-run"
 # The profile of the tests, whose build scripts have already run.
 DOCUMENTATION = "RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --profile test"
@@ -121,7 +128,7 @@ class Check:
 
 def all_checks() -> list[Check]:
     """Those that need only `BUILD` come first."""
-    checks = [*searches(), *rust_tests(), *upgrades(), *fuzzing(), *interop_checks(), *project_checks(), *model_checks()]
+    checks = [*searches(), *rust_tests(), *upgrades(), *limits(), *fuzzing(), *interop_checks(), *project_checks(), *model_checks()]
     checks += (replace(check, unread=SCHEDULING) for check in checks_with_documents())
     return sorted(checks, key=lambda check: (list(Group).index(check.group), bool(check.preparation)))
 
@@ -157,7 +164,7 @@ def searches() -> Iterator[Check]:
     command = 'seq $SEED $((SEED + SIZE - 1)) | xargs -n 1 "$PROGRAMS/examples/crash_images" --images 2000 --seed'
     yield from with_sample(search("crash-images", command, 600), 300, 48, 100)
     for file_system, io in itertools.product(("ext4", "xfs"), ("uring", "syscall")):
-        for subject, flags, cuts, seconds in (("1", "--nodes 1", 90, 150), ("3", "--nodes 3", 30, 150), ("wal", "--wal", 100, 60)):
+        for subject, (flags, cuts, seconds) in POWER_SUBJECTS.items():
             command = f'"$PROGRAMS/holdfast-chaos" power {flags} --seed $SEED --cuts SIZE --io {io} --file-system {file_system}'
             check = search(f"power-{file_system}-{io}-{subject}", stopped_in_order(command), seconds, f"mkfs.{file_system}", "pgrep")
             yield from with_sample(check, cuts, cuts // 5, seconds // 4)
@@ -191,6 +198,13 @@ def upgrades() -> Iterator[Check]:
         name = "upgrade" if release == releases[0] else f"upgrade-from-{release}"
         command = f'scripts/upgrade --new "$HOLDFAST" --from {release}'
         yield Check(name, command, 150, ["etcdctl"], Group.RELEASE, preparation=f"{command} --build-only", unread=UNREAD_BY_CLUSTERS)
+
+
+def limits() -> Iterator[Check]:
+    """Their targets for memory and time hold for an optimized server, which the script builds."""
+    for name in run(ROOT / "scripts/check-limits", "--list").split():
+        command = f"scripts/check-limits {name}"
+        yield Check(f"limits-{name}", command, 120, ["ip", "mkfs.ext4"], needs_build=False, preparation=f"{command} --build-only")
 
 
 def fuzzing() -> Iterator[Check]:
