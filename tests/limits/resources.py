@@ -8,9 +8,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.checks import require, wait_until
+from harness.checks import require, retry_until, wait_until
 from harness.cluster import Cluster, memory_directory
-from harness.processes import attempt, run
+from harness.processes import WORK, attempt, run
 from harness.tools import Unavailable
 
 MIB = 1 << 20
@@ -44,27 +44,36 @@ def volume(mount_point: Path, size_bytes: int) -> Iterator[None]:
         run("umount", "--lazy", mount_point)
 
 
-@contextmanager
-def memory_cgroup(limit_bytes: int) -> Iterator[Path]:
-    """Creates a cgroup without swap, in which the kernel kills a process that needs more than `limit_bytes`."""
+def cgroup_parent() -> Path:
+    """Where this process can create memory cgroups."""
     own = dict(re.findall(r"^\d+:(\w*):/(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE))
-    if "memory" in own:
-        parent = CGROUPS / "memory" / own["memory"]
-        limit, swap = "memory.limit_in_bytes", "memory.swappiness"
-    else:
-        # With cgroup v2, a group that has processes cannot have children with limits.
-        parent = CGROUPS / Path(own[""]).parent
-        limit, swap = "memory.max", "memory.swap.max"
-    with ExitStack() as cleanup:
-        try:
-            group = Path(tempfile.mkdtemp(prefix="holdfast-", dir=parent))
-            cleanup.callback(group.rmdir)
-            (group / limit).write_text(str(limit_bytes))
-        except OSError as error:
-            raise Unavailable(f"cannot create a memory cgroup in {parent}: {error}") from error
-        if (group / swap).exists():
-            (group / swap).write_text("0")
-        yield group
+    # With cgroup v2, a group that has processes cannot have children with limits.
+    return CGROUPS / "memory" / own["memory"] if "memory" in own else CGROUPS / Path(own.get("", "")).parent
+
+
+def memory_cgroup(limit_bytes: int) -> Path:
+    """Creates a cgroup without swap, in which the kernel kills a process that needs more than `limit_bytes`."""
+    try:
+        group = Path(tempfile.mkdtemp(prefix=f"{WORK.name}-", dir=cgroup_parent()))
+        is_v2 = (group / "memory.max").exists()
+        with (group / ("memory.max" if is_v2 else "memory.limit_in_bytes")).open("r+") as limit:
+            limit.write(str(limit_bytes))
+    except OSError as error:
+        raise Unavailable(f"cannot create a memory cgroup: {error}") from error
+    if (swap := group / ("memory.swap.max" if is_v2 else "memory.swappiness")).exists():
+        swap.write_text("0")
+    return group
+
+
+def remove_cgroups(work: Path) -> None:
+    """Removes the cgroups of the sandbox with the directory `work`, once its processes have exited. They outlast the sandbox."""
+
+    def are_removed() -> bool:
+        for group in cgroup_parent().glob(f"{work.name}-*"):
+            group.rmdir()
+        return True
+
+    retry_until("the cgroups are empty", are_removed)
 
 
 class LimitedCluster(Cluster):
@@ -89,7 +98,7 @@ class LimitedCluster(Cluster):
                 if self.limit.volume_bytes:
                     self._resources.enter_context(volume(self.data(node).parent, self.limit.volume_bytes))
                 if self.limit.cgroup_bytes:
-                    self.cgroups[node] = self._resources.enter_context(memory_cgroup(self.limit.cgroup_bytes))
+                    self.cgroups[node] = memory_cgroup(self.limit.cgroup_bytes)
             with super().running():
                 yield self
 
