@@ -97,7 +97,7 @@ impl<D: Disk> Engine<D> {
 
     /// Queues a batch of the caller's history, and returns the batch's ID. [`Event::ValuesPlaced`]
     /// reports the location once the batch is durable. History has log files of its own, because
-    /// it expires in order, and gets no new one while the disk is full.
+    /// it expires in order, and gets no new one unless [`Engine::has_space_to_grow`].
     ///
     /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
     pub fn append_history_values(&mut self, mut batch: ValueBatch) -> u64 {
@@ -222,7 +222,7 @@ impl<D: Disk> Engine<D> {
             ValuesOwner::Cleaner => Purpose::Cleaning,
             ValuesOwner::Snapshot | ValuesOwner::Repair | ValuesOwner::History => Purpose::Entries,
         };
-        let may_grow = owner != ValuesOwner::History || !self.slots.is_starved();
+        let may_grow = owner != ValuesOwner::History || self.has_space_to_grow();
         let ready_slot = self.slots.ready_for(purpose).filter(|_| may_grow);
         if let Some(slot) = ready_slot.filter(|_| self.would_block_log(owner)) {
             return self.roll_early(now_us, slot);

@@ -14,7 +14,6 @@
 
 use std::mem;
 
-use engine::SpaceLevel;
 use engine::disk::Disk;
 use parking_lot::RwLock;
 use raft::{Lane, Micros, NodeId};
@@ -35,7 +34,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::MemoryBudget;
 use crate::peer_message::{Forward, PeerMessage};
-use crate::space::{cluster_space_level, successor_with_space};
+use crate::space::{refuses_growth, successor_with_space};
 use crate::timing::CHECK_INTERVAL_US;
 
 mod feed_limits;
@@ -258,8 +257,7 @@ impl Compactor {
         state: &State,
         retained: u64,
     ) -> Option<u64> {
-        let is_short = self.shortage.remains()
-            || cluster_space_level(cx.raft, cx.engine) != SpaceLevel::Plenty;
+        let is_short = self.shortage.remains() || refuses_growth(cx.raft, cx.engine);
         // Below this level, a member may need space for the whole window in its checkpoints.
         let takes_space = state.feed().window_keeps_values() || state.level() < CAPACITY_LEVEL;
         // The last step frees nothing until its changes are freed.

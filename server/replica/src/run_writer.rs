@@ -14,13 +14,12 @@
 use std::collections::VecDeque;
 
 use engine::disk::Disk;
-use engine::{Engine, Location};
+use engine::{Engine, Location, SpaceLevel};
 use raft::{Micros, RoleKind};
 use state::{EncodedRun, FEED_LEVEL, RunSize, Runs, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
-use crate::space::has_space_for_history;
 use crate::timing::{HISTORY_PROGRESS, WRITE_LAG};
 use crate::tuning::Tuning;
 use crate::worker::Task;
@@ -102,7 +101,7 @@ impl RunWriter {
     /// Stops writing if a full disk has not accepted a batch. Its backlog would delay the
     /// checkpoints that free space.
     fn check_space(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        if has_space_for_history(cx.engine) {
+        if cx.engine.space_level() == SpaceLevel::Plenty {
             (self.waiting_since, self.is_blocked) = (None, false);
             return;
         }
@@ -144,7 +143,7 @@ impl RunWriter {
             let fitting = LAG_BYTES_MAX / state.feed().change_bytes().max(1);
             let by_lag = unwritten.first_number() + fitting.min(LAG_RUNS_MAX * size.changes as u64);
             let number_max = number_max.max(Some(by_lag.max(state.feed().next_number())));
-            self.number_max = number_max.filter(|_| has_space_for_history(cx.engine));
+            self.number_max = number_max.filter(|_| cx.engine.space_level() == SpaceLevel::Plenty);
             let task = cx.worker.spawn(move || unwritten.encode(size));
             self.encoding = Some((task, cx.engine.captures()));
         }

@@ -221,17 +221,6 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
     }
 }
 
-/// Returns how many bytes of log files this node must free by dropping its oldest history, beyond
-/// those that the next checkpoints free anyway.
-pub(crate) fn history_excess_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
-    let (shortfall, state) = (cx.engine.shortfall_bytes(), cx.state.read());
-    if shortfall == 0 {
-        return 0;
-    }
-    let is_needed = |slot| has_values(&state, slot) || state.feed().runs().keeps_slot(slot);
-    shortfall.saturating_sub(unneeded_bytes(cx.engine, &state, is_needed))
-}
-
 /// Returns how many bytes of log files this node can free without deleting current data. Only a
 /// leader can compact the window.
 fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {

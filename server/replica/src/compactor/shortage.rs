@@ -13,12 +13,13 @@ use state::State;
 use super::losses::{Cause, Losses};
 use crate::context::Context;
 use crate::input::Outbox;
-use crate::space::history_excess_bytes;
 
 /// The shortest time between two searches for runs to drop.
 const SEARCH_INTERVAL_US: u64 = 50_000;
 /// Each run adds this much to that time, so that searches take about 1% of the CPU time.
 const SEARCH_US_PER_RUN: u64 = 10;
+/// On a full disk, garbage collection empties every slot that is less than this percent live.
+const LIVE_PERCENT_MAX: u64 = 75;
 /// The dropped runs of the window are written again after this time without a shortage.
 const REWRITE_AFTER_US: u64 = 60_000_000;
 
@@ -50,8 +51,9 @@ impl Shortage {
         }
         // Runs that have left the history must not be mistaken for a loss.
         cx.state.write().trim_runs(usize::MAX);
-        let excess_bytes = history_excess_bytes(cx);
         let state = cx.state.read();
+        let freeable = freeable_bytes(&state, cx.engine, |_| false);
+        let excess_bytes = cx.engine.shortfall_bytes().saturating_sub(freeable);
         let runs = state.feed().runs().len();
         self.search_at = cx.now.plus(SEARCH_INTERVAL_US + runs * SEARCH_US_PER_RUN);
         if excess_bytes == 0 {
@@ -79,25 +81,32 @@ fn oldest_covering(
     engine: &Engine<impl Disk>,
     bytes: u64,
 ) -> (Option<ChangePosition>, u64) {
-    let (feed, slot_bytes) = (state.feed(), engine.meta().slot_bytes);
-    let releasable = feed.releasable_slots();
+    let releasable = state.feed().releasable_slots();
     let released_at: BTreeMap<u32, ChangePosition> = releasable.iter().copied().collect();
-    // Only the engine knows which slots it can free: not those that it still writes, for example.
     let freeable = |end: ChangePosition| {
-        let live_bytes = |slot| {
-            let is_released = released_at.get(&slot).is_some_and(|at| *at <= end);
-            let is_kept = feed.runs().keeps_slot(slot) && !is_released;
-            if is_kept || state.superseded_bytes(slot) > 0 {
-                slot_bytes
-            } else {
-                state.live_bytes(slot)
-            }
-        };
-        engine.freeable_bytes(state.applied_index(), &live_bytes)
+        freeable_bytes(state, engine, |slot| released_at.get(&slot).is_some_and(|at| *at <= end))
     };
     let before = freeable(ChangePosition::default());
     let freed = |end| freeable(end).saturating_sub(before);
     let wanted = releasable.last().map_or(0, |(_, end)| freed(*end)).min(bytes);
     let count = releasable.partition_point(|(_, end)| freed(*end) < wanted);
     (releasable.get(count).filter(|_| wanted > 0).map(|(_, end)| *end), wanted)
+}
+
+/// Returns how many bytes checkpoints and garbage collection will free, if runs keep no slot that
+/// `is_released`. Only the engine knows which slots it can free: none that it still writes.
+fn freeable_bytes(
+    state: &State,
+    engine: &Engine<impl Disk>,
+    is_released: impl Fn(u32) -> bool,
+) -> u64 {
+    let slot_bytes = engine.meta().slot_bytes;
+    let live_bytes = |slot| {
+        let live = state.live_bytes(slot);
+        let is_kept = state.feed().runs().keeps_slot(slot) && !is_released(slot)
+            || state.superseded_bytes(slot) > 0
+            || live * 100 >= slot_bytes * LIVE_PERCENT_MAX;
+        if is_kept { slot_bytes } else { live }
+    };
+    engine.freeable_bytes(state.applied_index(), &live_bytes)
 }

@@ -83,7 +83,7 @@ impl FeedReceiver {
         if let Some(pull) = self.pull.take_if(has_failed) {
             self.pass(pull.peer, cx.now.plus(PEER_RETRY_US));
         }
-        if !has_room(cx) {
+        if !has_space_for_history(cx.engine) {
             let factor = if std::mem::take(&mut self.has_fetched) { 2 } else { 1 };
             self.backoff_us = (factor * self.backoff_us).clamp(SPACE_RETRY_US, BACKOFF_US_MAX);
             self.fetch_at = cx.now.plus(self.backoff_us);
@@ -229,17 +229,12 @@ impl FeedReceiver {
     }
 
     fn may_fetch(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
-        cx.now >= self.fetch_at && has_room(cx)
+        cx.now >= self.fetch_at && has_space_for_history(cx.engine)
     }
 
     fn may_ask(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
         self.may_fetch(cx) || cx.raft.is_leader_ready()
     }
-}
-
-/// Whether fetched runs would not have to be dropped again at once.
-fn has_room(cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
-    has_space_for_history(cx.engine) && cx.engine.shortfall_bytes() == 0
 }
 
 #[cfg(test)]
