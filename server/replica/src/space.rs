@@ -195,12 +195,18 @@ pub(crate) fn space_rejection(
         return Some(protocol::Error::not_done(ErrorCode::Unavailable, MISSING_FILES));
     }
     let room = cluster_space_level(cx.raft, cx.engine);
-    // A majority that waits for a checkpoint cannot say whether it will have space afterwards.
-    let is_undecided = room == SpaceLevel::Full && cx.engine.has_space_to_grow();
-    if !is_undecided && let Some(error) = check_growth(refuses_growth(cx.raft, cx.engine)) {
-        return Some(error);
+    let is_full = refuses_growth(cx.raft, cx.engine);
+    let refusal = check_growth(is_full);
+    // Full followers may have space after their checkpoint, or once this node has compacted the
+    // window, whose old values they cannot free themselves.
+    let is_undecided = || {
+        (is_full && cx.engine.has_space_to_grow())
+            && (room == SpaceLevel::Full || cx.state.read().feed().window_keeps_values())
+    };
+    if refusal.is_some() && !is_undecided() {
+        return refusal;
     }
-    if room == SpaceLevel::Full || bytes > cx.engine.appendable_bytes() {
+    if refusal.is_some() || room == SpaceLevel::Full || bytes > cx.engine.appendable_bytes() {
         let message =
             "the disk is overloaded: writes are waiting for a checkpoint or a free log file";
         let error = protocol::Error::not_done(ErrorCode::TooManyRequests, message);
@@ -211,7 +217,7 @@ pub(crate) fn space_rejection(
 
 /// Logs that this node's disk has become low on space, has become full, or has enough space again.
 pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
-    let Advice { cause, remedy } = advice_for(health);
+    let Advice { cause, remedy, .. } = advice_for(health);
     match room {
         SpaceLevel::Low => {
             tracing::warn!("{cause}: new data is rejected until space is freed; {remedy}")

@@ -32,25 +32,33 @@ fn replayable_bytes(cluster: &mut Cluster, node: u64) -> u64 {
 
 /// Regression: a full disk cost the whole feed, and rejected a write first.
 #[test]
-fn full_disks_keep_the_newest_history_and_reject_no_overwrite() {
-    for changes in [10, u64::MAX] {
-        let (logged, _guard) = Logged::warnings();
-        let (mut cluster, leader) =
-            led_with_history(HistoryLimits { changes, ..HistoryLimits::UNLIMITED });
-        (1..=3).for_each(|node| cluster.disk(node).set_capacity(Some(DISK_BYTES)));
-        overwrite_slowly(&mut cluster, leader, DISK_BYTES * 3 / 4);
-        for _ in 0..20 {
-            overwrite_slowly(&mut cluster, leader, 1 << 20);
-            for node in 1..=3 {
-                let bytes = replayable_bytes(&mut cluster, node);
-                assert!(bytes >= DISK_BYTES / 2, "node {node} has {bytes} bytes ({changes})");
-            }
+fn full_disks_keep_the_newest_feed_and_reject_no_overwrite() {
+    overwrite_full_disks(10);
+}
+
+#[test]
+fn full_disks_keep_the_changes_of_a_window_that_does_not_fit() {
+    overwrite_full_disks(u64::MAX);
+}
+
+/// Overwrites one key beyond the size of all disks, with a window of at most `changes`.
+fn overwrite_full_disks(changes: u64) {
+    let (logged, _guard) = Logged::warnings();
+    let (mut cluster, leader) =
+        led_with_history(HistoryLimits { changes, ..HistoryLimits::UNLIMITED });
+    (1..=3).for_each(|node| cluster.disk(node).set_capacity(Some(DISK_BYTES)));
+    overwrite_slowly(&mut cluster, leader, DISK_BYTES * 3 / 4);
+    for _ in 0..20 {
+        overwrite_slowly(&mut cluster, leader, 1 << 20);
+        for node in 1..=3 {
+            let bytes = replayable_bytes(&mut cluster, node);
+            assert!(bytes >= DISK_BYTES / 2, "node {node} has {bytes} bytes");
         }
-        // What no member has is compacted, so that watches there get a final answer.
-        cluster.await_state(leader, |state| state.feed().first_revision() > 200);
-        assert!(figure(&mut cluster, leader, "history_cuts") > 3);
-        assert_eq!(logged.count("the disk is short of space"), 3, "one warning per node");
     }
+    // What no member has is compacted, so that watches there get a final answer.
+    cluster.await_state(leader, |state| state.feed().first_revision() > 200);
+    assert!(figure(&mut cluster, leader, "history_cuts") > 3);
+    assert_eq!(logged.count("the disk is short of space"), 3, "one warning per node");
 }
 
 /// Regression: a full leader that could not hand over compacted the feed of the whole cluster.
