@@ -666,7 +666,7 @@ impl Node {
         raft.uncommitted_bytes_max = 512 << 10;
         raft.append_bytes_max = *self.random.pick(&[8 << 10, 64 << 10, 1 << 20]);
         raft.window_bytes_max = u64::from(raft.append_bytes_max) * (1 + self.random.below(8));
-        let mut history = history_limits(&mut self.random);
+        let mut history = history_limits(&self.plan, &mut self.random);
         if self.plan.has_default_settings() {
             // The entry cache stays small, because debug assertions visit all of it in every turn.
             let (entry_bytes_max, cache_bytes_max) = (raft.entry_bytes_max, 16 << 10);
@@ -674,9 +674,9 @@ impl Node {
             history = Some(HistoryLimits::default());
         }
         if self.plan.has_replay_workload {
-            // Most watches start below such a window. Every other leader also limits the feed.
-            let feed_bytes =
-                self.plan.slot_bytes * if self.start.is_multiple_of(2) { 4 } else { 64 };
+            // Most watches start below such a window. The feed is short too, except while
+            // some member has announced a longer one.
+            let feed_bytes = self.plan.slot_bytes * if self.start % 4 == 3 { 64 } else { 4 };
             history = Some(HistoryLimits { changes: 20, feed_bytes, ..HistoryLimits::default() });
         }
         raft.lease = self.plan.has_leases().then(|| raft.lease_max());
@@ -1164,14 +1164,16 @@ fn exit_of(fuse: &Fuse, error: &impl ToString) -> Exit {
 }
 
 /// Picks random limits on the revision history that a node retains, from almost none to more than a
-/// run produces.
-fn history_limits(random: &mut Random) -> Option<HistoryLimits> {
+/// run produces. The most generous limits apply, so most processes of a run pick the same ones.
+fn history_limits(plan: &Plan, random: &mut Random) -> Option<HistoryLimits> {
     let all = HistoryLimits::default();
-    *random.pick(&[
+    let choices = [
         None,
         Some(all),
         Some(HistoryLimits { age_ms: 2_000, ..all }),
         Some(HistoryLimits { changes: 20, ..all }),
         Some(HistoryLimits { value_bytes: 10_000, ..all }),
-    ])
+    ];
+    let usual = *Random::new(plan.checkpoint_interval_bytes ^ plan.turn_keys).pick(&choices);
+    if random.below(8) == 0 { *random.pick(&choices) } else { usual }
 }
