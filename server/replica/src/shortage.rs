@@ -5,6 +5,7 @@ use engine::disk::{Health, Shortage};
 /// Why the log cannot grow, and what the operator can do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Advice {
+    pub(crate) resource: &'static str,
     pub(crate) cause: &'static str,
     pub(crate) remedy: &'static str,
 }
@@ -24,7 +25,14 @@ pub(crate) fn advice_for(health: Health) -> Advice {
             "the disk is full, and the log shares blocks with a copy or a snapshot",
             "delete that copy or snapshot, or free other space",
         ),
-        None => ("the disk is full", "free space or delete keys"),
+        None => {
+            ("the disk is full", "free space or delete keys, or raise --space-max if it is set")
+        }
     };
-    Advice { cause, remedy }
+    let resource = match health.shortage {
+        Some(Shortage::Inodes) => "inodes",
+        Some(Shortage::Descriptors) => "file descriptors",
+        None => "disk space",
+    };
+    Advice { resource, cause, remedy }
 }

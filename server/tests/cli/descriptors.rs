@@ -38,8 +38,10 @@ async fn put(client: &Client, number: u64) -> Result<u64, client::Error> {
 fn fill(node: &Node) {
     node.with_client(ClientOptions::default(), async |client| {
         for number in 0.. {
-            if put(&client, number).await.is_err_and(|it| it.code() == ErrorCode::ResourceExhausted)
+            if let Err(error) = put(&client, number).await
+                && error.code() == ErrorCode::ResourceExhausted
             {
+                assert!(error.to_string().contains("no file descriptors"), "{error}");
                 break;
             }
         }

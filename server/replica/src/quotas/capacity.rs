@@ -14,7 +14,7 @@
 //!
 //! No command is decoded while there is no shortage.
 
-use engine::disk::{Disk, Shortage as FileShortage};
+use engine::disk::Disk;
 use protocol::{Error, ErrorCode};
 use raft::{LogIndex, RoleKind, Term};
 use state::mutant::{self, Mutant};
@@ -26,6 +26,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::{MemoryBudget, size};
 use crate::peer_message::SpaceNeed;
+use crate::shortage::{Advice, advice_for};
 use crate::space::refuses_growth;
 use crate::timing::RETRY_AFTER_MS;
 
@@ -267,16 +268,10 @@ fn describe_disk_shortage(cx: &Context<'_, impl Disk, impl Outbox>) -> String {
     let checkpoints: u64 = cx.engine.checkpoints().iter().map(|info| info.body_bytes).sum();
     let bytes =
         status.slots as u64 * cx.engine.meta().slot_bytes + checkpoints + status.spare_bytes;
-    let (resource, limit, remedy) = match cx.engine.health().shortage {
-        Some(FileShortage::Inodes) => ("inodes", "the file system", "free inodes (`df -i`)"),
-        Some(FileShortage::Descriptors) => {
-            ("file descriptors", "the limit on open files", "raise it (`ulimit -n`)")
-        }
-        None => ("disk space", "the file system or --space-max", "free space"),
-    };
+    let Advice { resource, cause, remedy } = advice_for(cx.engine.health());
     format!(
-        "no {resource} for new data on the leader: its {} log files and its checkpoints use {}, and \
-         {limit} allows no more; {remedy} or delete keys",
+        "no {resource} for new data on the leader: {cause}, and its {} log files and its \
+         checkpoints use {}; {remedy}",
         status.slots,
         size(bytes)
     )
