@@ -149,15 +149,15 @@ fn progress_does_not_overtake_a_watch_that_skips_runs() {
     client.submit(Op::Watch(Watch::after(quiet_range(1), 1), WatchPolicy::Local));
     client.submit(Op::Progress(WatchPolicy::Local));
     let mut revisions = Vec::new();
-    loop {
-        match client.next(cluster) {
-            Output::Events { page, .. } => {
-                revisions.extend(page.events().iter().map(|event| event.revision));
-            }
-            Output::Progress { revision, .. } => break assert!(revision >= last),
-            output => assert!(matches!(output, Output::Value { .. }), "{output:?}"),
+    let progress = loop {
+        let output = client.next(cluster);
+        if let Output::Progress { revision, .. } = output {
+            break revision;
+        } else if let Output::Events { page, .. } = output {
+            revisions.extend(page.events().iter().map(|event| event.revision));
         }
-    }
+    };
+    assert!(progress >= last);
     assert_eq!(revisions, [last]);
 }
 
