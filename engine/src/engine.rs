@@ -295,7 +295,7 @@ impl<D: Disk> Engine<D> {
     /// Announces a shutdown, so that [`Engine::is_idle`] holds as early as possible.
     pub fn prepare_close(&mut self) {
         self.log.prepare_close();
-        self.meta_updates.is_closing = true;
+        self.meta_updates.prepare_close();
     }
 
     /// Returns true if the engine can shut down cleanly: every write is durable, and the log has

@@ -109,6 +109,14 @@ impl Scrub {
         ScrubStatus { at, ..self.status }
     }
 
+    /// Returns the slot that is being verified. It may be reused during a read, but not closed.
+    pub(crate) fn slot(&self) -> Option<u32> {
+        match self.pass.as_ref()?.target.as_ref()? {
+            Target::Segment { slot, .. } => Some(*slot),
+            Target::Checkpoint { .. } => None,
+        }
+    }
+
     /// When `advance` should next be called; `None` if the scrubber is disabled or a read is in
     /// flight.
     pub(crate) fn next_due_us(&self) -> Option<u64> {

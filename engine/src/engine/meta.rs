@@ -21,7 +21,19 @@ pub(super) struct MetaUpdates {
     /// Set while the last update has found the disk full: the earliest time of the next attempt.
     retry_at_us: Option<u64>,
     /// Whether the caller has announced a shutdown.
-    pub(super) is_closing: bool,
+    is_closing: bool,
+}
+
+impl MetaUpdates {
+    /// Announces a shutdown, which tries once to record the end of the log.
+    pub(super) fn prepare_close(&mut self) {
+        (self.is_closing, self.retry_at_us) = (true, None);
+    }
+
+    /// Records that space was freed, so that the next attempt need not wait.
+    pub(super) fn space_freed(&mut self) {
+        self.retry_at_us = self.retry_at_us.and(Some(0));
+    }
 }
 
 impl<D: Disk> Engine<D> {

@@ -295,6 +295,7 @@ impl<D: Disk> Engine<D> {
     ) -> Result<(), Fault> {
         if self.slots.complete_return(now_us, result, &mut self.disk)? {
             self.spare.space_freed();
+            self.meta_updates.space_freed();
         }
         Ok(())
     }
@@ -316,10 +317,15 @@ impl<D: Disk> Engine<D> {
         self.slots.observe(now_us, self.log.consumed_bytes());
         if self.has_surplus() {
             if self.raise_format(now_us) {
-                self.slots.begin_return(&mut self.disk);
+                self.slots.begin_return(self.scrub.slot(), &mut self.disk);
             }
-        } else if self.returns == Returns::All {
+            return;
+        }
+        if self.returns == Returns::All {
             self.returns = Returns::Surplus;
+        }
+        if self.slots.returned_count() > 0 {
+            self.raise_format(now_us);
         }
     }
 

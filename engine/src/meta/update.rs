@@ -78,7 +78,7 @@ impl Update {
             (Step::Writing(file) | Step::Syncing(file), Err(error)) if is_full(&error) => {
                 (Step::Abandoning, Op::Close { file })
             }
-            (Step::Clearing | Step::Creating, Err(error)) if is_full(&error) => {
+            (Step::Clearing | Step::Creating | Step::Renaming, Err(error)) if is_full(&error) => {
                 return Ok(Progress::NoSpace);
             }
             (Step::Abandoning, _) => return Ok(Progress::NoSpace),

@@ -501,11 +501,13 @@ impl SlotTable {
     }
 
     /// Starts to return the highest free log file to the file system, unless a return is in
-    /// progress.
-    pub(crate) fn begin_return(&mut self, disk: &mut dyn Disk) {
+    /// progress. The file of the slot `scrubbed` stays, because a read of it may be in flight.
+    pub(crate) fn begin_return(&mut self, scrubbed: Option<u32>, disk: &mut dyn Disk) {
         // A preallocation may still have to remove the previous tombstone of its slot.
         let is_created = |slot| self.preallocation.as_ref().is_some_and(|it| it.slot == slot);
-        let is_unused = |slot: &u32| !self.zero_fill.is_using(*slot) && !is_created(*slot);
+        let is_unused = |slot: &u32| {
+            !self.zero_fill.is_using(*slot) && !is_created(*slot) && scrubbed != Some(*slot)
+        };
         let highest = self.ready.iter().copied().rfind(is_unused);
         let Some(slot) = highest.filter(|_| self.returning.is_none()) else { return };
         self.returning = Some(Returning::begin(slot, self.file(slot), self.slot_bytes, disk));
@@ -757,6 +759,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::disk::simulated::{SimDisk, SimFaults};
     use crate::segment::pins::Pin;
 
     /// A reference model of log file use: the needed files, the reads in flight, and the pins with
@@ -846,6 +849,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    /// The io_uring backend fails to close a file with a read in flight, which stops the engine.
+    #[test]
+    fn slot_that_the_scrubber_reads_is_not_returned() {
+        let mut slots = table_of(4, &Options::default());
+        slots.begin_return(Some(3), &mut SimDisk::new(1, SimFaults::none()).handle());
+        assert_eq!([1, 2, 3].map(|slot| slots.exists(slot)), [true, false, true]);
     }
 
     /// Regression: the garbage collector took the last free log file, and the next append waited

@@ -125,7 +125,6 @@ fn steady_load_neither_returns_nor_creates_files() {
 #[test]
 fn free_files_make_room_for_the_checkpoint_reserve() {
     let mut world = world_of(4, false);
-    allow_returns(&mut world);
     for _ in 0..3 {
         fill(&mut world, 30);
         world.checkpoint_here();
@@ -133,6 +132,7 @@ fn free_files_make_room_for_the_checkpoint_reserve() {
     quiesce(&mut world);
     let before = world.engine().status();
     assert!(before.slots_ready > 25, "{before:?}");
+    allow_returns(&mut world);
     // There is no space even for a new META.
     world.disk.set_capacity(Some(world.disk.used_bytes()));
     world.engine().expect_checkpoint(4 * SLOT_BYTES);
@@ -142,6 +142,8 @@ fn free_files_make_room_for_the_checkpoint_reserve() {
     });
     let after = world.engine().status();
     assert!(after.slots_ready + 20 > before.slots_ready, "only what is needed: {after:?}");
+    quiesce(&mut world);
+    assert_eq!(world.engine().meta().format, FORMAT_VERSION_TOMBSTONES);
     world.disk.crash();
     world.open_and_check("after the returns");
 }
@@ -236,7 +238,9 @@ fn power_loss_at_any_step_of_returning_and_recreating_loses_no_entry_and_no_spac
 
 #[test]
 fn full_disk_delays_a_return_and_other_errors_halt() {
-    for (kind, skip) in [(OpKind::Rename, 1), (OpKind::Allocate, 0), (OpKind::SyncDir, 1)] {
+    for (kind, skip) in
+        [(OpKind::Rename, 0), (OpKind::Rename, 1), (OpKind::Allocate, 0), (OpKind::SyncDir, 1)]
+    {
         for error in [ErrorKind::StorageFull, ErrorKind::Other] {
             let mut world = with_surplus(8, false);
             allow_returns(&mut world);

@@ -31,13 +31,18 @@ pub(crate) struct Shares {
     pub(crate) beside_log: u64,
 }
 
+/// Counts the log files in the data directory. The tombstones beside them take no descriptor.
+fn count_log_files(data: &Path) -> u64 {
+    let files = std::fs::read_dir(data.join("seg")).into_iter().flatten().flatten();
+    files.filter(|file| file.path().extension().is_some_and(|it| it == "seg")).count() as u64
+}
+
 /// Divides the limit for a node that wants up to `wanted` clients, and warns if it allows fewer.
 ///
 /// First raises the soft limit on open files, usually 1,024, to the hard limit.
 pub(crate) fn divide(wanted: usize, data: &Path) -> Shares {
     let limit = raised_limit().unwrap_or(u64::MAX);
-    let log_files = std::fs::read_dir(data.join("seg")).map_or(0, Iterator::count);
-    let shares = shares(limit, wanted, log_files as u64);
+    let shares = shares(limit, wanted, count_log_files(data));
     if shares.clients < wanted {
         tracing::warn!(
             "--connections-max {wanted} is too high for the limit of {limit} open files (ulimit \
@@ -82,6 +87,16 @@ fn shares(limit: u64, wanted: usize, log_files: u64) -> Shares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tombstones_do_not_count_as_log_files() {
+        let data = tempfile::tempdir().unwrap();
+        std::fs::create_dir(data.path().join("seg")).unwrap();
+        for path in [engine::format::slot_path(0), engine::format::tombstone_path(1)] {
+            std::fs::write(data.path().join(path), []).unwrap();
+        }
+        assert_eq!(count_log_files(data.path()), 1);
+    }
 
     /// Returns the shares of the clients and of the log.
     fn split(limit: u64, wanted: usize, log_files: u64) -> (usize, u64) {

@@ -62,6 +62,8 @@ pub(crate) struct DiskMonitor {
     sized_at: Option<(u64, u64)>,
     /// When that size is estimated again, however little the log grows.
     next_estimate: Micros,
+    /// The applied index, the unpurged keys and the newest checkpoint of the last estimate.
+    estimated: Option<(u64, u64, u64)>,
     /// Whether checkpoints would free space, as of the last estimate.
     would_free: bool,
     /// When this node may next ask for an entry.
@@ -138,7 +140,12 @@ impl DiskMonitor {
         let is_due = self.sized_at != sized_at || is_polled && cx.now >= self.next_estimate;
         if is_due {
             (self.sized_at, self.next_estimate) = (sized_at, cx.now.plus(CHECK_INTERVAL_US));
-            cx.engine.expect_checkpoint(cx.state.read().smallest_view_bytes());
+            // The estimate visits every session and lock, so an unchanged state keeps the last one.
+            let state = cx.state.read();
+            let version = (state.applied_index(), state.unpurged(), newest_checkpoint(cx.engine));
+            if self.estimated.replace(version) != Some(version) {
+                cx.engine.expect_checkpoint(state.smallest_view_bytes());
+            }
         }
         is_due
     }
@@ -195,7 +202,7 @@ pub(crate) fn space_rejection(
         return Some(protocol::Error::not_done(ErrorCode::Unavailable, MISSING_FILES));
     }
     let room = cluster_space_level(cx.raft, cx.engine);
-    let is_full = refuses_growth(cx.raft, cx.engine);
+    let is_full = room != SpaceLevel::Plenty && refuses_growth(cx.raft, cx.engine);
     let refusal = check_growth(is_full);
     // Full followers may have space after their checkpoint, or once this node has compacted the
     // window, whose old values they cannot free themselves.
@@ -265,8 +272,8 @@ fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bo
     };
     let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes) + cx.engine.excess_reserve_bytes();
     let newest = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
-    let is_worth_it = bytes >= newest.min(state.smallest_view_bytes()).saturating_mul(2);
-    bytes >= slot_bytes && (is_worth_it || cx.engine.is_short_of_slots())
+    let is_worth_it = || bytes >= newest.min(state.smallest_view_bytes()).saturating_mul(2);
+    bytes >= slot_bytes && (cx.engine.is_short_of_slots() || is_worth_it())
 }
 
 /// Adds an entry without effect to the log. A follower forwards a compaction of nothing, which the
