@@ -13,7 +13,7 @@
 //! | Garbage collector | First | `Cleaning` | When full |
 //! | Repair | Second | `Entries` | When full |
 //! | Snapshot | Third | `Entries` | When full, or when the snapshot is committed or dropped |
-//! | History | Last | `Entries`, but none on a full disk | When full |
+//! | History | Last | `Entries`, but none once growth is refused | When full |
 //!
 //! Only one frame is in flight across all lanes. The garbage collector has one batch at a time, so
 //! it cannot starve the others.

@@ -34,7 +34,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::MemoryBudget;
 use crate::peer_message::{Forward, PeerMessage};
-use crate::space::{refuses_growth, successor_with_space};
+use crate::space::{has_successor, refuses_growth, successor_with_space};
 use crate::timing::CHECK_INTERVAL_US;
 
 mod feed_limits;
@@ -257,7 +257,8 @@ impl Compactor {
         state: &State,
         retained: u64,
     ) -> Option<u64> {
-        let is_short = self.shortage.remains() || refuses_growth(cx.raft, cx.engine);
+        let is_short = self.shortage.remains() && !has_successor(cx.raft)
+            || refuses_growth(cx.raft, cx.engine);
         // Below this level, a member may need space for the whole window in its checkpoints.
         let takes_space = state.feed().window_keeps_values() || state.level() < CAPACITY_LEVEL;
         // The last step frees nothing until its changes are freed.

@@ -156,6 +156,11 @@ pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> O
     (!accepts_data(engine)).then(|| raft.successor_with_credit(CREDIT_LOW_BYTES)).flatten()
 }
 
+/// Whether this leader can hand over instead of compacting the window of members that have space.
+pub(crate) fn has_successor(raft: &Raft) -> bool {
+    raft.successor_with_credit(CREDIT_LOW_BYTES).is_some()
+}
+
 fn accepts_data(engine: &Engine<impl Disk>) -> bool {
     engine.has_space_to_grow() && !engine.health().is_missing_files
 }
@@ -205,9 +210,9 @@ pub(crate) fn space_rejection(
     let is_full = room != SpaceLevel::Plenty && refuses_growth(cx.raft, cx.engine);
     let refusal = check_growth(is_full);
     // Full followers may have space after their checkpoint, or once this node has compacted the
-    // window, whose old values they cannot free themselves.
+    // window, whose old values they cannot free themselves. If they have space, this node hands over.
     let is_undecided = || {
-        (is_full && cx.engine.has_space_to_grow())
+        (is_full && (cx.engine.has_space_to_grow() || has_successor(cx.raft)))
             && (room == SpaceLevel::Full || cx.state.read().feed().window_keeps_values())
     };
     if refusal.is_some() && !is_undecided() {
@@ -235,11 +240,11 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
 }
 
 /// Returns how many bytes of log files this node can free without deleting current data. Only a
-/// leader can compact the window.
+/// leader without a successor compacts the window for its space.
 fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
-    let (state, is_leader) = (cx.state.read(), cx.raft.is_leader_ready());
+    let (state, compacts) = (cx.state.read(), cx.raft.is_leader_ready() && !has_successor(cx.raft));
     let is_needed =
-        |slot| if is_leader { state.live_bytes(slot) > 0 } else { has_values(&state, slot) };
+        |slot| if compacts { state.live_bytes(slot) > 0 } else { has_values(&state, slot) };
     unneeded_bytes(cx.engine, &state, is_needed)
 }
 

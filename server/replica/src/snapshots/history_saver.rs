@@ -63,8 +63,9 @@ impl HistorySaver {
                 }
             }
             HistorySaver::Ended { applied, ask_at } => {
-                let has_entry = cx.state.read().applied_index() > *applied;
-                if newest_checkpoint(cx.engine) > *applied && !checkpointer.lacks_history() {
+                let newest = newest_checkpoint(cx.engine);
+                let has_entry = cx.state.read().applied_index() > newest.max(*applied);
+                if newest > *applied && !checkpointer.lacks_history() {
                     *self = HistorySaver::Saved;
                 } else if has_entry {
                     checkpointer.expedite();

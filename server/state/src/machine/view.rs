@@ -5,6 +5,7 @@ use mutant::Mutant;
 
 use super::State;
 use crate::deferred_drop::DeferredDrop;
+use crate::feed::directory::Runs;
 use crate::history::{History, RevisionMeta};
 use crate::level::SCALE_LEVEL;
 use crate::lock::Lock;
@@ -19,14 +20,22 @@ impl State {
     /// Requires: no key is [unpurged](State::unpurged), all compacted changes are
     /// [freed](State::untrimmed), and no entry is [partially applied](State::is_within_entry).
     pub fn view(&self) -> View {
-        self.view_from(self.feed().tail_from())
+        self.view_from(self.feed().tail_from(), &self.runs)
     }
 
     /// Like [`State::view`], but omits all changes, also those that no run holds. A node that
     /// restarts from that checkpoint [lacks](State::missing_history) its window. Below
     /// [`SCALE_LEVEL`], the format does not allow that, and nothing is omitted.
     pub fn view_without_history(&self) -> View {
-        self.view_from(self.may_omit_history().then(|| self.store.revision + 1))
+        let held_from = Some(self.store.revision + 1);
+        if !self.may_omit_history() || self.feed().tail_from() == held_from {
+            return self.view();
+        }
+        // Only the window keeps the previous values of a run, so the runs of a lost window must never
+        // rebuild a later one.
+        let mut runs = self.runs.clone();
+        runs.distrust_from(self.feed().window_from());
+        self.view_from(held_from, &runs)
     }
 
     /// The format cannot express that the change of the first revision is missing.
@@ -34,11 +43,11 @@ impl State {
         self.level >= SCALE_LEVEL && self.store.revision > 1
     }
 
-    /// Returns a view that omits the changes before the revision `held_from`.
-    fn view_from(&self, held_from: Option<u64>) -> View {
+    /// Returns a view that omits the changes before the revision `held_from`, and lists `runs`.
+    fn view_from(&self, held_from: Option<u64>, runs: &Runs) -> View {
         assert!(!self.is_within_entry(), "a view cannot start within an entry");
         assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
-        let State { store, consumers, metadata, sessions, locks, runs, .. } = self;
+        let State { store, consumers, metadata, sessions, locks, .. } = self;
         let mut header = self.header(self.hash());
         let plain_bytes = self.plain_bytes(&header);
         header.state_bytes = plain_bytes + store.keys.located_bytes();

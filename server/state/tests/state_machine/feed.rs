@@ -282,6 +282,27 @@ fn corrupt_run_at_startup_leaves_a_valid_state_without_the_window() {
 }
 
 #[test]
+fn checkpoint_without_history_fits_its_bound_and_no_run_rebuilds_a_later_window() {
+    let mut node = written(10);
+    for number in 0..50 {
+        execute(&mut node, put("tail", &"t".repeat(number)));
+    }
+    let (mut view, mut bytes) = (node.state.view_without_history(), Vec::new());
+    while view.next(1 << 20, &mut bytes) == state::ViewProgress::More {}
+    assert!(bytes.len() as u64 <= node.state.smallest_view_bytes());
+    assert!(bytes.len() < checkpoint(&node.state).len());
+
+    let mut restorer = state::Restorer::new();
+    restorer.push(&bytes).unwrap();
+    let mut restored = Node::of(restorer.finish().unwrap(), node.log.clone());
+    assert_eq!(restored.state.hash(), node.state.hash());
+    assert_eq!(restored.state.missing_history().unwrap().end, node.state.revision() + 1);
+    let slots: Vec<u32> = restored.state.feed().runs().slots().collect();
+    assert!(!slots.is_empty(), "the runs still serve watches");
+    assert!(!slots.iter().any(|slot| restored.state.runs_mut().distrust_slot(*slot)));
+}
+
+#[test]
 fn distrusted_run_in_the_window_is_written_again() {
     let mut node = written(10);
     let slot = node.state.feed().runs().slots().max().unwrap();

@@ -2,7 +2,7 @@
 
 use protocol::ChangePosition;
 use replica::HistoryLimits;
-use state::{RevisionError, State};
+use state::{Command, Origin, RevisionError, State};
 
 use super::retention::figure;
 use super::{await_rounds, led_with_history, with_feed};
@@ -78,6 +78,24 @@ fn full_leader_leaves_the_feed_of_a_healthy_follower_alone() {
     cluster.disk(leader).set_capacity(None);
     cluster.advance_seconds(10);
     await_rounds(&mut cluster, leader, 20);
+}
+
+#[test]
+fn full_leader_hands_over_instead_of_compacting_the_window_of_healthy_followers() {
+    let (mut cluster, leader) = led_with_history(HistoryLimits::UNLIMITED);
+    cluster.disk(leader).set_capacity(Some(16 << 20));
+    let has_handed_over = (0..1_000).any(|_| {
+        let request = cluster.propose(leader, Origin::NONE, &overwrite());
+        cluster.answer(leader, request);
+        cluster.advance(6);
+        cluster.ready_leader().is_some_and(|id| id != leader)
+    });
+    assert!(has_handed_over);
+    assert_eq!(cluster.read(leader % 3 + 1, |state| state.feed().window_from()), 1);
+}
+
+fn overwrite() -> Command {
+    Command::Put { key: "key".into(), value: vec![7; 40_000].into() }
 }
 
 #[test]
