@@ -466,9 +466,9 @@ mod tests {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));
         let reader = Reader::new(tail, 0, Arc::default());
         let mut read = ValuesRead::new(1, wanted, CachePolicy::Once);
-        let files = (0..4).map(FileId).collect();
+        let files = (0..4).map(|slot| (slot, FileId(slot))).collect();
         let options = Options { slot_bytes: 4 << 20, slots_ready: 1, ..Options::default() };
-        let spans = read.plan(&reader, &SlotTable::new(files, &options));
+        let spans = read.plan(&reader, &SlotTable::new(&files, [].into(), &options));
         spans.into_iter().map(|span| (span.start, span.end, span.values)).collect()
     }
 

@@ -247,7 +247,7 @@ fn checkpoints_of_any_size_are_returned_whole() {
     for (index, bytes) in (1..).zip([0, 1, (1 << 20) + 1, body.len()]) {
         fixture.append(1, 1);
         fixture.log.checkpoint(index, &body[..bytes]).unwrap();
-        assert!(!fixture.log.driver.lock().engine.is_removing_checkpoint());
+        assert!(!fixture.log.driver.lock().engine.is_reserving());
         let found = fixture.log.last_checkpoint().unwrap().unwrap();
         assert!(found.index == index && found.state == body[..bytes], "{bytes} bytes");
     }

@@ -316,9 +316,10 @@ impl Receiver {
         Progress::Wait
     }
 
-    /// Whether the disk keeps up with the received values, and with the records behind them.
+    /// Whether the disk keeps up with the received values, the records behind them, and the progress
+    /// files.
     fn may_pull(&self) -> bool {
-        self.batches.len() <= BATCHES_MAX && !self.body.is_backlogged()
+        self.batches.len() <= BATCHES_MAX && !self.body.is_backlogged() && !self.resume.is_lagging()
     }
 
     fn restore(&mut self) -> Result<State, String> {
@@ -451,6 +452,31 @@ mod tests {
         });
         assert!(paused_after < Some(20), "after {paused_after:?} chunks");
         receiver.placed(receiver.batches[0], Location::new(1, 4096));
+        let offset = receiver.offset();
+        assert_eq!(receiver.advance(&mut node.engine, &node.worker), Progress::Pull(offset));
+    }
+
+    /// Regression: the records for the progress files piled up in memory while the disk lagged.
+    #[test]
+    fn download_pauses_while_a_whole_progress_file_waits_for_the_disk() {
+        let (mut node, mut sender) = (Fixture::follower(), Node::new());
+        for number in 0..4_000 {
+            sender.outcome(Origin::NONE, put(&format!("{number:0>500}"), "small"));
+        }
+        let last = LogId { term: Term(1), index: LogIndex(sender.state.applied_index()) };
+        let meta = SnapshotMeta { last, membership: node.raft.membership().clone() };
+        let mut body = Vec::new();
+        encode_head(&meta, &mut body);
+        body.extend(snapshot(&sender));
+        let mut receiver = Receiver::new(meta, 4_096);
+        receiver.attempt = Some(Attempt { id: InstallId(1), from: NodeId(2), send: SendId(1) });
+        let pulled = body.chunks(10_000).take_while(|bytes| {
+            let (offset, total) = (receiver.offset(), body.len() as u64);
+            let chunk = ReceivedChunk { offset, total, bytes: Bytes::copy_from_slice(bytes) };
+            receiver.chunk(&mut node.engine, &node.worker, chunk) != Progress::Wait
+        });
+        assert!(pulled.count() as u64 * 10_000 <= node.engine.meta().slot_bytes + 20_000);
+        receiver.part_ended(false);
         let offset = receiver.offset();
         assert_eq!(receiver.advance(&mut node.engine, &node.worker), Progress::Pull(offset));
     }

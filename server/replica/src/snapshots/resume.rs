@@ -33,13 +33,15 @@ pub(super) struct ResumeWriter {
     /// a restart.
     persisted: u64,
     phase: Phase,
+    /// Whether the records for the next file are complete, and wait in memory for the previous file.
+    is_lagging: bool,
 }
 
 impl ResumeWriter {
     /// Creates a writer for the files that record a download's progress. The existing files cover
     /// the snapshot up to offset `persisted`.
     pub(super) fn new(persisted: u64) -> ResumeWriter {
-        ResumeWriter { persisted, phase: Phase::Waiting }
+        ResumeWriter { persisted, phase: Phase::Waiting, is_lagging: false }
     }
 
     /// Persists more of the download's progress. Starts a new progress file once enough data has
@@ -54,6 +56,7 @@ impl ResumeWriter {
         if matches!(self.phase, Phase::Waiting) && arrived.upto - self.persisted >= part_bytes {
             self.begin(engine, at, arrived.take());
         }
+        self.is_lagging = arrived.bytes.len() as u64 >= part_bytes;
         let Phase::Writing(bytes, written) = &mut self.phase else { return };
         let room = engine.checkpoint_room(CheckpointOrigin::Part);
         let end = bytes.len().min(*written + room);
@@ -84,6 +87,11 @@ impl ResumeWriter {
     /// progress file has failed.
     pub(super) fn is_on(&self) -> bool {
         !matches!(self.phase, Phase::Off)
+    }
+
+    /// Whether the download must pause, so that its unsaved records do not fill the memory.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.is_lagging && self.is_on()
     }
 
     /// Whether a download progress file is being written, and the engine can accept more of it now.
