@@ -41,7 +41,7 @@ fn fill_two_logs() {
     // Each log needs a few files to recover from being full.
     for wal in &logs {
         for _ in 0..100 {
-            wal.append(&vec![7; 100_000]).unwrap();
+            wal.append(vec![7; 100_000]).unwrap();
         }
         wal.sync().unwrap();
     }

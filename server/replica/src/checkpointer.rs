@@ -95,6 +95,7 @@ pub(crate) struct Conditions {
 
 /// Takes checkpoints of the local state.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub(crate) struct Checkpointer {
     interval_bytes: u64,
     rotation: Rotation,

@@ -481,7 +481,7 @@ mod tests {
         let ShortLeader { mut node, mut compactor, .. } = ShortLeader::after_delete(33_000);
         compactor.next_check = node.now.plus(CHECK_INTERVAL_US);
         let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
-        memory.tick(&mut node.cx(), false);
+        memory.tick(&mut node.cx(), false, 0);
         let revision = node.state.read().revision() + 1;
         let compaction = window_from(revision);
         assert_eq!(compactor.due_compaction(&node.cx(), 0, &memory), Some(compaction.clone()));
@@ -542,7 +542,7 @@ mod tests {
         node.apply(&entry_of(0, &window_from(10)));
         assert!(node.state.read().feed().has_backlog());
         let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
-        memory.tick(&mut node.cx(), false);
+        memory.tick(&mut node.cx(), false, 0);
         assert_eq!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory), None);
         node.state.write().drop_backlog();
         assert!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory).is_some());
@@ -557,7 +557,7 @@ mod tests {
         node.apply(&put_entry());
         node.apply(&entry_of(0, &Command::Lease(state::LeaseCommand::Revoke { id: 7 })));
         let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
-        memory.tick(&mut node.cx(), false);
+        memory.tick(&mut node.cx(), false, 0);
         let compaction = Compactor::new(None).due_compaction(&node.cx(), 0, &memory);
         assert_eq!(compaction, Some(window_from(23)));
     }
@@ -597,7 +597,7 @@ mod tests {
     fn history_that_exceeds_the_memory_is_compacted_despite_keep_and_pins() {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
         let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
-        memory.tick(&mut node.cx(), false);
+        memory.tick(&mut node.cx(), false, 0);
         compactor.pin(9);
         let compaction = compactor.due_compaction(&node.cx(), 0, &memory);
         assert_eq!(compaction, Some(window_from(22)));

@@ -232,7 +232,7 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
     let Advice { cause, remedy, .. } = advice_for(health);
     match room {
         SpaceLevel::Low => {
-            tracing::warn!("{cause}: new data is rejected until space is freed; {remedy}")
+            tracing::warn!("{cause}: new data is rejected until space is freed; {remedy}");
         }
         SpaceLevel::Full => tracing::warn!("{cause}: all writes are waiting for a checkpoint"),
         SpaceLevel::Plenty => tracing::info!("disk space is available again"),

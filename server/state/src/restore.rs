@@ -159,6 +159,7 @@ pub struct Restorer {
 }
 
 /// The source of the bytes being restored.
+#[expect(clippy::large_enum_variant, reason = "a restorer has only one")]
 enum InputKind {
     /// A local checkpoint, which stores the log locations of large values instead of the values.
     Checkpoint,

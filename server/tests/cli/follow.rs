@@ -227,7 +227,7 @@ fn agent_archives_a_cluster_whose_disk_is_full() {
     (0..1_000).find(|key| fill(key).code != Some(0) && is_full()).unwrap();
     node.with_client(ClientOptions::default(), async |client| {
         // Use up the headroom for sessions. A forgotten session stays open for its TTL.
-        while let Ok(session) = client.session(Duration::from_secs(600), "").await {
+        while let Ok(session) = client.session(Duration::from_mins(10), "").await {
             std::mem::forget(session);
         }
     });

@@ -48,7 +48,7 @@ pub struct Capacity {
     /// What happens to the members before that call.
     disturbance: Option<Disturbance>,
     /// The number of records that the new cluster has accepted.
-    new_capacity: usize,
+    new_records: usize,
     /// When the last call succeeded, or the last disturbance ended.
     progress_us: u64,
     /// The earliest time of the next call.
@@ -65,7 +65,7 @@ impl Capacity {
             cycle: 0,
             step: Step::OpenWriter,
             disturbance: None,
-            new_capacity: 0,
+            new_records: 0,
             progress_us: 0,
             next_us: 0,
         }
@@ -177,7 +177,7 @@ impl Capacity {
             | Step::Compact => return Err(format!("{:?} is refused: {error}", self.step)),
         };
         if is_short && refused_us >= RELIEF_US_MAX {
-            let new = self.new_capacity;
+            let new = self.new_records;
             return Err(format!(
                 "the drained cluster accepts only {stored} records, and must accept {required}; \
                  when new, it accepted {new} of the first shape: {error}"
@@ -193,7 +193,7 @@ impl Capacity {
             format!("cycle {}: full at {stored} records", self.cycle + 1)
         });
         if self.cycle == 0 {
-            self.new_capacity = stored;
+            self.new_records = stored;
         }
         (self.disturbance, self.progress_us) = (Some(Disturbance::of(self.cycle)), ctx.now_us());
         Ok(Step::Verify)
@@ -202,7 +202,7 @@ impl Capacity {
     /// The number of records that the current cycle must store.
     fn required_records(&self) -> usize {
         let is_reference = CapacityPlan::is_reference(self.cycle);
-        let share = (self.new_capacity * ACCEPTED_PERCENT_MIN).div_ceil(100);
+        let share = (self.new_records * ACCEPTED_PERCENT_MIN).div_ceil(100);
         // Any shape fills a fair part of the limit.
         let floor = 25 * self.plan.shape(self.cycle).batch_size;
         if is_reference { share.max(floor) } else { floor }

@@ -281,7 +281,7 @@ fn log_works_on_a_disk_with_space_for_three_files() {
     let fixture = Fixture::open_on(device, &small(), None);
     for _ in 0..5 {
         let log = &fixture.log;
-        let append = |_: &usize| log.append(&[[7; 50_000]]).and_then(|_| log.sync()).is_ok();
+        let append = |_: &usize| log.append(&[vec![7; 50_000]]).and_then(|_| log.sync()).is_ok();
         assert!((10..21).contains(&(0..100).take_while(append).count()));
         log.checkpoint(log.last_index(), b"state").unwrap();
         log.trim().unwrap();

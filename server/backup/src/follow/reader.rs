@@ -362,11 +362,11 @@ impl<C: Cluster> Reader<C> {
         }
         // The cluster may have been rolled back during a pause, and have passed this position
         // again.
-        let (recorded, since_ms) = (recorder.recorded(), recorder.recorded_ms());
+        let (revision, since_ms) = (recorder.recorded(), recorder.recorded_ms());
         if since_ms > 0
             && page.events.first().is_some_and(|it| it.time_ms >= since_ms + FORK_MS_MIN)
         {
-            self.check_history(recorded, since_ms, now_ms).map_err(ReadError::Failed)?;
+            self.check_history(revision, since_ms, now_ms).map_err(ReadError::Failed)?;
         }
         let recorder = self.recorder.as_mut().expect("a run has started");
         if feed != Feed::Tree

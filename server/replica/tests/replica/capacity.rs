@@ -34,11 +34,15 @@ fn fill_with_random_keys(cluster: &mut Cluster, leader: u64) -> u64 {
     for _ in 0..3_000 {
         let put = |number| Operation::put(random_key(number), "");
         let operations = encode_operations(&(count..count + 200).map(put).collect::<Vec<_>>());
-        match cluster.execute(leader, &Command::Transaction { operations }) {
-            Answer::Error(error) if error.code == ErrorCode::ResourceExhausted => return count,
-            Answer::Error(error) => assert_eq!(error.code, ErrorCode::TooManyRequests, "{error}"),
-            _answer => count += 200,
+        let Answer::Error(error) = cluster.execute(leader, &Command::Transaction { operations })
+        else {
+            count += 200;
+            continue;
+        };
+        if error.code == ErrorCode::ResourceExhausted {
+            return count;
         }
+        assert_eq!(error.code, ErrorCode::TooManyRequests, "{error}");
     }
     panic!(
         "neither accepted nor refused: {count} keys, {:?}",

@@ -292,9 +292,9 @@ fn checkpoint_without_history_fits_its_bound_and_no_run_rebuilds_a_later_window(
     assert!(bytes.len() as u64 <= node.state.smallest_view_bytes());
     assert!(bytes.len() < checkpoint(&node.state).len());
 
-    let mut restorer = state::Restorer::new();
-    restorer.push(&bytes).unwrap();
-    let mut restored = Node::of(restorer.finish().unwrap(), node.log.clone());
+    let mut reader = state::Restorer::new();
+    reader.push(&bytes).unwrap();
+    let mut restored = Node::of(reader.finish().unwrap(), node.log.clone());
     assert_eq!(restored.state.hash(), node.state.hash());
     assert_eq!(restored.state.missing_history().unwrap().end, node.state.revision() + 1);
     let slots: Vec<u32> = restored.state.feed().runs().slots().collect();

@@ -196,7 +196,7 @@ impl Records {
         self.last_number += 1;
         let mut key = RECORDS.as_bytes().to_vec();
         if shape.key_bytes <= 16 {
-            key.extend(self.last_number.to_be_bytes());
+            key.extend(self.last_number.to_le_bytes().into_iter().rev());
         }
         let mut value = Vec::new();
         for (bytes, length) in [(&mut key, shape.key_bytes), (&mut value, shape.value_bytes)] {

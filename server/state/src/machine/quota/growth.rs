@@ -33,6 +33,7 @@ const LOCK_KEYS: usize = 2;
 const ENLARGED_KEYS: usize = 3;
 
 /// What a command may add to the state.
+#[expect(clippy::large_enum_variant, reason = "a temporary, which need not be allocated")]
 pub enum Growth<'a> {
     /// Nothing, or a record of a table that has its own limit.
     None,
