@@ -298,6 +298,38 @@ fn damaged_end_of_a_closed_log_is_corruption() {
     assert_eq!(open_without(4096).unwrap().last.index, 6, "the last block has only a NOTE frame");
 }
 
+/// The writer takes the lowest free slot, but lower ones may be created again afterwards.
+#[test]
+fn lost_start_of_a_segment_is_corruption_behind_recreated_files() {
+    let mut world = with_surplus(12, false);
+    (world.engine, world.options.defers_verification) = (None, true);
+    world.disk.crash_keep_all();
+    let (returned, taken) = ([0, 1], slot_path(2));
+    let blank = vec![0; usize::try_from(SLOT_BYTES).unwrap()];
+    for slot in returned {
+        world.disk.remove_file(&slot_path(slot));
+        world.disk.write_file(&tombstone_path(slot), &[]);
+    }
+    world.disk.write_file(&taken, &blank);
+    world.open_and_check("with tombstones");
+    while world.disk.read_file(&taken).unwrap()[40 << 10..] == blank[40 << 10..] {
+        world.append_entries(1, 1, 100);
+        world.settle();
+    }
+    world.engine = None;
+    world.disk.crash_keep_all();
+
+    for slot in returned {
+        world.disk.write_file(&slot_path(slot), &blank);
+    }
+    let mut file = world.disk.read_file(&taken).unwrap();
+    file[..24 << 10].fill(0);
+    world.disk.write_file(&taken, &file);
+    let error = world.try_open().unwrap_err();
+    let OpenError::Damaged { damage, .. } = error else { panic!("{error}") };
+    assert!(matches!(damage.proof, Some(Proof::OtherSlot { slot: 2, .. })), "{damage}");
+}
+
 #[test]
 fn log_closes_on_a_disk_that_is_too_full_for_the_record_of_its_end() {
     let mut world = with_surplus(11, false);
