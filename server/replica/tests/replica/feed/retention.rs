@@ -61,6 +61,29 @@ fn retention_shrinks_only_once_every_member_has_the_shorter_one() {
 }
 
 #[test]
+fn largest_size_limits_among_the_members_apply() {
+    let (mut cluster, leader) = led_with_history(HistoryLimits::UNLIMITED);
+    put_small(&mut cluster, leader, 1);
+    let small = HistoryLimits {
+        revisions: 1,
+        changes: 1,
+        value_bytes: 1,
+        feed_bytes: 1,
+        ..HistoryLimits::UNLIMITED
+    };
+    for node in [1, 2] {
+        restart_with(&mut cluster, node, small);
+    }
+    make_leader(&mut cluster, 1);
+    crate::catch_up::overwrite(&mut cluster, 1, 20);
+    cluster.advance_seconds(8);
+    let floors = |state: &State| (state.feed().first_revision(), state.feed().window_from());
+    assert_eq!(cluster.read(1, floors), (1, 1));
+    restart_with(&mut cluster, 3, small);
+    cluster.await_state(1, |state| first_revision(state) > 10);
+}
+
+#[test]
 fn removed_member_no_longer_extends_the_retention() {
     let mut cluster = with_one_generous_member();
     cluster.crash(3);
