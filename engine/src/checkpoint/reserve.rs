@@ -20,6 +20,7 @@
 use std::io;
 
 use crate::checkpoint::bytes::file_bytes_of;
+use crate::checkpoint::retention::RETAINED_COUNT;
 use crate::disk::health::is_low_on_free_space;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
@@ -60,8 +61,20 @@ impl Forecast {
     }
 
     /// Returns the file size that the next checkpoint may need, given the `kept` ones, newest first.
+    /// Without a bound, that is the size of the newest.
     pub(crate) fn next_bytes(&self, kept: &[CheckpointInfo]) -> u64 {
-        file_bytes(self.bound.max(kept.first().map_or(0, CheckpointInfo::stored_bytes)))
+        file_bytes(match kept.first() {
+            Some(newest) if self.bound == 0 => newest.stored_bytes(),
+            newest => self.bound.saturating_add(newest.map_or(0, CheckpointInfo::table_bytes)),
+        })
+    }
+
+    /// Returns by how many bytes the `kept` checkpoints exceed the bound.
+    pub(crate) fn oversize_bytes(&self, kept: &[CheckpointInfo]) -> u64 {
+        let next = self.next_bytes(kept);
+        // A third checkpoint is being read, and later ones do not replace it.
+        let sizes = kept.iter().take(RETAINED_COUNT).map(|info| file_bytes(info.stored_bytes()));
+        sizes.map(|bytes| bytes.saturating_sub(next)).sum()
     }
 
     /// Returns the bytes to reserve, so that `retained` checkpoints and one more fit.

@@ -90,10 +90,11 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether there is space for more data, at the latest after the [expected
-    /// relief](Engine::expect_relief). [`Engine::appendable_bytes`] still applies.
+    /// relief](Engine::expect_relief). [`Engine::appendable_bytes`] then allows one slot of entries
+    /// during the two checkpoints that free one, so the reserve does not shrink.
     pub fn has_space_to_grow(&self) -> bool {
         self.space_level() == SpaceLevel::Plenty
-            || (1..=self.relief_bytes).contains(&self.shortfall_bytes())
+            || self.relief_bytes >= self.meta.slot_bytes && !self.slots.is_exhausted()
     }
 
     /// Lets the engine return surplus log files to the file system from now on. The first return
@@ -117,6 +118,14 @@ impl<D: Disk> Engine<D> {
     pub fn excess_reserve_bytes(&self) -> u64 {
         let next = with_margin(self.forecast.next_bytes(self.retained.infos()));
         self.spare.bytes().max(self.spare_bytes_needed()).saturating_sub(next)
+    }
+
+    /// Returns how many bytes two checkpoints of the expected size would free on a disk that is low,
+    /// by replacing larger ones. Less than a slot counts as nothing.
+    pub fn oversize_bytes(&self) -> u64 {
+        let bytes = self.forecast.oversize_bytes(self.retained.infos());
+        let is_low = self.space_level() != SpaceLevel::Plenty;
+        if is_low && bytes >= self.meta.slot_bytes { bytes } else { 0 }
     }
 
     /// Whether the log has no room for further entries beside its reserve for a full disk.

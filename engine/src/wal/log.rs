@@ -45,7 +45,7 @@ impl<D: Disk> SharedLog<D> {
         relay: Option<Arc<Relay>>,
         clock: Clock,
     ) -> SharedLog<D> {
-        engine.expect_checkpoint(options.checkpoint_bytes);
+        expect_newest_size(&mut engine, options.checkpoint_bytes);
         engine.allow_returning_slots();
         SharedLog {
             commit: GroupCommit::after(engine.durable().0.index, &options.for_engine()),
@@ -170,7 +170,7 @@ impl<D: Disk> SharedLog<D> {
             }
             None
         })?;
-        state.engine.expect_checkpoint(self.checkpoint_bytes);
+        expect_newest_size(&mut state.engine, self.checkpoint_bytes);
         match end {
             Ok(Event::CheckpointFailed { error, .. }) => Err(error.into()),
             Ok(_) => self.await_space(&mut state),
@@ -263,6 +263,12 @@ impl<D: Disk> Drop for PendingRead<'_, D> {
     fn drop(&mut self) {
         self.driver.lock().reads.remove(&self.id);
     }
+}
+
+/// Reserves space for a checkpoint of the newest one's size, but at least `bytes_min`.
+fn expect_newest_size(engine: &mut Engine<impl Disk>, bytes_min: u64) {
+    let newest = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
+    engine.expect_checkpoint(newest.max(bytes_min));
 }
 
 /// Waits for the event of the read `id`.

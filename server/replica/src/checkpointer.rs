@@ -111,7 +111,9 @@ pub(crate) struct Checkpointer {
     retry_at: Micros,
     /// How many checkpoints have found the disk full since the last one succeeded.
     space_failures: u32,
-    /// Whether the newest checkpoint has omitted changes that no run holds.
+    /// Whether the running checkpoint omits the changes that no run holds.
+    omits_history: bool,
+    /// Whether the newest checkpoint has omitted them.
     lacks_history: bool,
     /// Obsolete in-memory trees, left by replaced states and large deletes.
     /// They are freed in steps, so that a large drop does not stall the event loop.
@@ -133,6 +135,7 @@ impl Checkpointer {
             limiter: None,
             retry_at,
             space_failures: 0,
+            omits_history: false,
             lacks_history: false,
             deferred: Vec::new(),
         }
@@ -253,7 +256,9 @@ impl Checkpointer {
             // the checkpoint is overdue.
             state.trim(u64::MAX);
             state.count_copies(true);
-            if self.omits_history() { state.view_without_history() } else { state.view() }
+            let view = state.view();
+            self.omits_history = self.must_omit_history(cx.engine, &state, view.bytes_max());
+            if self.omits_history { state.view_without_history() } else { view }
         };
         let (bytes, period_bytes) = (view.bytes_max(), self.period_bytes(cx.engine));
         let log_bytes = cx.engine.log_bytes_since_checkpoint();
@@ -340,7 +345,7 @@ impl Checkpointer {
     /// Records that the checkpoint is durable.
     pub(crate) fn done(&mut self) {
         self.phase = Phase::Idle;
-        (self.lacks_history, self.space_failures) = (self.omits_history(), 0);
+        (self.lacks_history, self.space_failures) = (self.omits_history, 0);
     }
 
     /// Whether the newest checkpoint has omitted changes for lack of space.
@@ -348,15 +353,20 @@ impl Checkpointer {
         self.lacks_history
     }
 
-    fn omits_history(&self) -> bool {
-        self.space_failures >= 2
+    /// Whether a checkpoint of `state`, which would take up to `bytes_max` with its history, must do
+    /// without that. On a low disk, history in checkpoints gives way to new data, as runs do.
+    fn must_omit_history(&self, engine: &Engine<impl Disk>, state: &State, bytes_max: u64) -> bool {
+        let is_low = engine.space_level() != SpaceLevel::Plenty;
+        let is_in_the_way = is_low && (self.lacks_history || engine.oversize_bytes() > 0);
+        let is_large = || bytes_max >= state.smallest_view_bytes() + engine.meta().slot_bytes / 4;
+        self.space_failures >= 2 || is_in_the_way && is_large()
     }
 
     /// Records that the checkpoint has found the disk full; see the module's table.
     pub(crate) fn lacked_space(&mut self, engine: &mut Engine<impl Disk>) {
         // The log may not have been reset to a peer's snapshot yet.
         let has_fallback = matches!(engine.checkpoints(), [newest, _, ..] if !newest.installed);
-        if self.omits_history() && has_fallback {
+        if self.space_failures >= 2 && has_fallback {
             tracing::warn!("no disk space for a checkpoint: deleting the older checkpoint");
             engine.drop_fallback();
         }

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A node that is short of space first returns its free slots, then drops its oldest history, and
-//! only then rejects growth. While garbage and history cover the shortage, `Low` therefore only
+//! only then rejects growth. While it can free a slot of garbage or history, `Low` therefore only
 //! slows the writes to the pace of the checkpoints.
 //!
 //! A follower does not know what an entry does before it is committed, so it signals low space
@@ -28,7 +28,7 @@ use engine::disk::{Disk, Health};
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{Lane, LogIndex, Micros, NodeId, Raft};
-use state::{CAPACITY_LEVEL, Command, Origin, SCALE_LEVEL, State, encode_command};
+use state::{CAPACITY_LEVEL, Command, Origin, SCALE_LEVEL, encode_command};
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
 use crate::context::Context;
@@ -44,6 +44,9 @@ const CREDIT_BYTES_MAX: u32 = 32 << 20;
 /// The flow control credit of a follower that is low on disk space: the entry bytes that its leader
 /// may send. The credit is not zero, so that entries that free space still get through.
 const CREDIT_LOW_BYTES: u32 = 64 << 10;
+
+/// The flow control credit of a follower that accepts new data only because it is freeing space.
+const CREDIT_SHORT_BYTES: u32 = 2 * CREDIT_LOW_BYTES;
 
 /// The flow control credit of a follower whose disk is full, if the follower needs one more entry.
 /// It can free log files only with a checkpoint, and each checkpoint requires a newly applied
@@ -158,7 +161,7 @@ pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> O
 
 /// Whether this leader can hand over instead of compacting the window of members that have space.
 pub(crate) fn has_successor(raft: &Raft) -> bool {
-    raft.successor_with_credit(CREDIT_LOW_BYTES).is_some()
+    raft.successor_with_credit(CREDIT_SHORT_BYTES).is_some()
 }
 
 fn accepts_data(engine: &Engine<impl Disk>) -> bool {
@@ -212,8 +215,11 @@ pub(crate) fn space_rejection(
     // Full followers may have space after their checkpoint, or once this node has compacted the
     // window, whose old values they cannot free themselves. If they have space, this node hands over.
     let is_undecided = || {
-        (is_full && (cx.engine.has_space_to_grow() || has_successor(cx.raft)))
-            && (room == SpaceLevel::Full || cx.state.read().feed().window_keeps_values())
+        if cx.engine.has_space_to_grow() {
+            is_full && (room == SpaceLevel::Full || cx.state.read().feed().window_keeps_values())
+        } else {
+            has_successor(cx.raft)
+        }
     };
     if refusal.is_some() && !is_undecided() {
         return refusal;
@@ -239,28 +245,21 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
     }
 }
 
-/// Returns how many bytes of log files this node can free without deleting current data. Only a
-/// leader without a successor compacts the window for its space.
+/// Returns at least how many bytes this node can free without deleting current data.
+/// Only a leader without a successor compacts the window for its space.
 fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
-    let (state, compacts) = (cx.state.read(), cx.raft.is_leader_ready() && !has_successor(cx.raft));
-    let is_needed =
-        |slot| if compacts { state.live_bytes(slot) > 0 } else { has_values(&state, slot) };
-    unneeded_bytes(cx.engine, &state, is_needed)
-}
-
-/// Returns the size of the log files that two checkpoints would free if only `is_needed` kept any.
-fn unneeded_bytes(
-    engine: &Engine<impl Disk>,
-    state: &State,
-    is_needed: impl Fn(u32) -> bool,
-) -> u64 {
-    let live_bytes = |slot| u64::from(is_needed(slot)) * engine.meta().slot_bytes;
-    engine.freeable_bytes(state.applied_index(), &live_bytes)
-}
-
-/// Whether `slot` has values of the current state or of the window.
-fn has_values(state: &State, slot: u32) -> bool {
-    state.live_bytes(slot) + state.superseded_bytes(slot) > 0
+    let (state, slot_bytes) = (cx.state.read(), cx.engine.meta().slot_bytes);
+    let compacts = cx.raft.is_leader_ready() && !has_successor(cx.raft);
+    let with_live_max = |bytes_max| {
+        let is_kept = |slot| {
+            state.live_bytes(slot) > bytes_max || !compacts && state.superseded_bytes(slot) > 0
+        };
+        let live_bytes = |slot| u64::from(is_kept(slot)) * slot_bytes;
+        cx.engine.freeable_bytes(state.applied_index(), &live_bytes)
+    };
+    // Garbage collection gains at least a third of a file that is at most two thirds live.
+    let dead = with_live_max(0);
+    dead + (with_live_max(slot_bytes / 3 * 2) - dead) / 3 + cx.engine.oversize_bytes()
 }
 
 /// Whether it is worth taking checkpoints early. The engine must want the space, and two
@@ -275,7 +274,9 @@ fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bo
         let is_history = state.feed().runs().keeps_slot(slot);
         if is_history { slot_bytes } else { state.live_bytes(slot) + state.superseded_bytes(slot) }
     };
-    let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes) + cx.engine.excess_reserve_bytes();
+    let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes)
+        + cx.engine.excess_reserve_bytes()
+        + cx.engine.oversize_bytes();
     let newest = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
     let is_worth_it = || bytes >= newest.min(state.smallest_view_bytes()).saturating_mul(2);
     bytes >= slot_bytes && (cx.engine.is_short_of_slots() || is_worth_it())
@@ -300,11 +301,15 @@ pub(crate) fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
 fn credit_bytes(engine: &Engine<impl Disk>, needs_entry: bool) -> u32 {
     match engine.space_level() {
         _ if engine.health().is_missing_files => 0,
+        SpaceLevel::Plenty | SpaceLevel::Low
+            if engine.is_short_of_slots() && engine.has_space_to_grow() =>
+        {
+            CREDIT_SHORT_BYTES
+        }
         SpaceLevel::Plenty => {
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
         }
-        SpaceLevel::Low if engine.has_space_to_grow() => 2 * CREDIT_LOW_BYTES,
         SpaceLevel::Low => CREDIT_LOW_BYTES,
         SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,
         SpaceLevel::Full => 0,

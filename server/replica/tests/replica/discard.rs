@@ -152,7 +152,9 @@ fn follower_installs_the_largest_state_that_equal_disks_accept() {
     let old = fill(&mut cluster, leader, 0);
     check_count(&mut cluster, usize::try_from(old).expect("the number is small"));
     let follower = leader % 3 + 1;
+    // With an open link, the leader would pin a checkpoint and its history for the follower.
     cluster.isolate(follower);
+    cluster.close_links(follower);
     delete(&mut cluster, leader, (0..old).collect());
     cluster.advance(5_000);
     let new = fill(&mut cluster, leader, 10_000);

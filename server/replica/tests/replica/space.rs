@@ -94,10 +94,6 @@ impl Half {
     }
 }
 
-/// The number of log files that must be free after half of the keys are deleted: two more than the
-/// six that a node normally preallocates.
-const FREED_SLOTS_MIN: usize = 8;
-
 /// Repeatedly fills the disks, deletes half of the keys, and checks that writes resume.
 /// `full(id, leader)` selects the nodes whose disks are small enough to fill up.
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
@@ -118,13 +114,11 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
         let (gone, kept) = half.split(&keys);
         delete(&mut cluster, leader, gone);
         keys = kept;
-        // Space must be freed without further client writes.
+        // Writes must resume without further client writes. The history keeps the rest of the space
+        // until the next round needs it.
         cluster.run_until(|cluster| {
-            let has_room = |id| {
-                let status = cluster.node(id).engine().status();
-                let is_free = !full(id, leader) || status.slots_ready >= FREED_SLOTS_MIN;
-                status.room == engine::SpaceLevel::Plenty && is_free
-            };
+            let has_room =
+                |id| cluster.node(id).engine().space_level() == engine::SpaceLevel::Plenty;
             (1..=3).all(has_room).then_some(())
         });
         check_count(&mut cluster, keys.len());
