@@ -179,7 +179,7 @@ fn writes_that_do_not_grow_the_state_pass() {
 fn error_names_the_resource_with_its_use_and_its_limit() {
     let parts = [
         ["no memory", "locks use ", "may use 4096 KiB of the memory limit of 8192 KiB"],
-        ["no disk space", "checkpoints use 2", "--space-max allows no more"],
+        ["no disk space", "checkpoints use 2", "the disk is full"],
     ];
     for (resource, parts) in RESOURCES.into_iter().zip(parts) {
         let error = call(&mut full(resource, |_| ()), put("new", 0)).unwrap_err();
