@@ -218,8 +218,13 @@ impl Spare {
     /// Returns true if the disk is too full to reserve space for the next checkpoint. Either the
     /// last allocation of the reserve file failed, or a copy-on-write file system is low on space
     /// for overwrites.
+    ///
+    /// Lending a file that was too small does not end the shortage. Otherwise the state would grow
+    /// during each checkpoint, until no checkpoint fits.
     pub(crate) fn is_starved(&self) -> bool {
-        self.is_low_for_overwrites || self.lack() == Some(Lack::Needed)
+        let has_failed = matches!(self.failure, Some((Lack::Needed, _)));
+        self.is_low_for_overwrites
+            || has_failed && (self.is_too_small() || self.state == State::Lent)
     }
 
     /// Returns what the file lacks, if an attempt to extend it has failed.

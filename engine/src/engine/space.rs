@@ -89,12 +89,20 @@ impl<D: Disk> Engine<D> {
         self.relief_bytes = bytes;
     }
 
+    /// Whether the caller can free at least one log file.
+    pub fn expects_relief(&self) -> bool {
+        self.relief_bytes >= self.meta.slot_bytes
+    }
+
     /// Whether there is space for more data, at the latest after the [expected
     /// relief](Engine::expect_relief). [`Engine::appendable_bytes`] then allows one slot of entries
-    /// during the two checkpoints that free one, so the reserve does not shrink.
+    /// during the two checkpoints that free one.
     pub fn has_space_to_grow(&self) -> bool {
+        // The checkpoints that bring the relief need the reserve, so growth must not outrun it.
+        let lack = self.spare_bytes_needed().saturating_sub(self.spare.bytes());
+        let needed = if self.spare.is_starved() { self.shortfall_bytes() + lack } else { 0 };
         self.space_level() == SpaceLevel::Plenty
-            || self.relief_bytes >= self.meta.slot_bytes && !self.slots.is_exhausted()
+            || self.relief_bytes >= needed.max(self.meta.slot_bytes) && !self.slots.is_exhausted()
     }
 
     /// Lets the engine return surplus log files to the file system from now on. The first return

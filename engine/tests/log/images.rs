@@ -77,7 +77,9 @@ fn crash_images_while_files_are_returned_keep_acknowledged_writes() {
 /// Regression: after garbage collection had reused a slot, one lost checkpoint prevented the start.
 #[test]
 fn crash_images_with_cleaner_open_without_either_checkpoint() {
-    let counters = try_fallbacks((4_003..).step_by(4), images() / 2);
+    // The other scenarios return most of these slots instead.
+    let reusing = (4_003..).step_by(4).filter(|scenario| scenario % 13 >= 9);
+    let counters = try_fallbacks(reusing, images() / 2);
     assert!(counters.cleaned_reused > 0, "{counters:?}");
     assert!(counters.fallbacks_after_reuse > counters.fallbacks / 50, "{counters:?}");
 }

@@ -397,7 +397,9 @@ impl SnapshotTransfer {
         peer: NodeId,
         link: Link,
     ) {
-        if self.check_other_copy(cx, peer).is_ok() {
+        // If this node has no space for the peer's runs, waiting for another copy would never end.
+        let has_window = self.history.is_saved() && cx.state.read().missing_history().is_none();
+        if has_window && !self.feed.may_fetch(cx) || self.check_other_copy(cx, peer).is_ok() {
             discard::answer(cx, peer, link);
         }
     }

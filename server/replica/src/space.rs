@@ -12,7 +12,7 @@
 //!
 //! A node that is short of space first returns its free slots, then drops its oldest history, and
 //! only then rejects growth. While it can free a slot of garbage or history, `Low` therefore only
-//! slows the writes to the pace of the checkpoints.
+//! slows the writes to the pace of the checkpoints: those that must wait get `TooManyRequests`.
 //!
 //! A follower does not know what an entry does before it is committed, so it signals low space
 //! through its credit. The leader treats a majority's low space like its own, because entries that
@@ -45,8 +45,11 @@ const CREDIT_BYTES_MAX: u32 = 32 << 20;
 /// may send. The credit is not zero, so that entries that free space still get through.
 const CREDIT_LOW_BYTES: u32 = 64 << 10;
 
+/// The flow control credit of a follower that has no space for new data yet, but can free some.
+const CREDIT_WAIT_BYTES: u32 = CREDIT_LOW_BYTES + 1;
+
 /// The flow control credit of a follower that accepts new data only because it is freeing space.
-const CREDIT_SHORT_BYTES: u32 = 2 * CREDIT_LOW_BYTES;
+const CREDIT_SHORT_BYTES: u32 = 96 << 10;
 
 /// The flow control credit of a follower whose disk is full, if the follower needs one more entry.
 /// It can free log files only with a checkpoint, and each checkpoint requires a newly applied
@@ -95,12 +98,14 @@ impl DiskMonitor {
         if self.expect_checkpoint(cx) || is_short {
             self.would_free = would_free(cx, applied);
         }
-        cx.engine.expect_relief(if is_short { relief_bytes(cx) } else { 0 });
+        // Only a leader without a successor compacts the window for its own space.
+        let compacts = cx.raft.is_leader_ready() && !has_successor(cx.raft);
+        cx.engine.expect_relief(if is_short { relief_bytes(cx, compacts) } else { 0 });
         let is_moved = applied.0 > newest_checkpoint(cx.engine);
         let is_urgent = self.would_free || cx.engine.space_level() == SpaceLevel::Full;
         checkpointer.set_needs_space(is_moved && is_urgent);
         let needs_entry = self.would_free && !is_moved;
-        cx.raft.set_credit(credit_bytes(cx.engine, needs_entry));
+        cx.raft.set_credit(credit_bytes(cx, needs_entry));
         if needs_entry && cx.is_running() && cx.now >= self.next_request {
             self.next_request = cx.now.plus(PROPOSAL_RETRY_US);
             request_entry(cx);
@@ -156,7 +161,7 @@ impl DiskMonitor {
 
 /// If this leader's disk is full but a majority of other voters has space, returns one of those.
 pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> Option<NodeId> {
-    (!accepts_data(engine)).then(|| raft.successor_with_credit(CREDIT_LOW_BYTES)).flatten()
+    (!accepts_data(engine)).then(|| raft.successor_with_credit(CREDIT_SHORT_BYTES)).flatten()
 }
 
 /// Whether this leader can hand over instead of compacting the window of members that have space.
@@ -180,7 +185,7 @@ pub(crate) fn has_space_for_history(engine: &Engine<impl Disk>) -> bool {
 
 /// Whether a follower that grants `credit_bytes` has plenty of disk space.
 pub(crate) fn has_space(credit_bytes: u32) -> bool {
-    credit_bytes > CREDIT_LOW_BYTES
+    credit_bytes > CREDIT_WAIT_BYTES
 }
 
 /// Returns the disk space level that limits writes to the cluster. This is the worse of two levels:
@@ -189,7 +194,7 @@ pub(crate) fn cluster_space_level(raft: &Raft, engine: &Engine<impl Disk>) -> Sp
     let own = engine.space_level();
     let majority = match raft.quorum_credit_bytes() {
         Some(bytes) if bytes < CREDIT_LOW_BYTES => SpaceLevel::Full,
-        Some(bytes) if bytes == CREDIT_LOW_BYTES => SpaceLevel::Low,
+        Some(bytes) if !has_space(bytes) => SpaceLevel::Low,
         Some(_) | None => SpaceLevel::Plenty,
     };
     match (own, majority) {
@@ -212,13 +217,13 @@ pub(crate) fn space_rejection(
     let room = cluster_space_level(cx.raft, cx.engine);
     let is_full = room != SpaceLevel::Plenty && refuses_growth(cx.raft, cx.engine);
     let refusal = check_growth(is_full);
-    // Full followers may have space after their checkpoint, or once this node has compacted the
-    // window, whose old values they cannot free themselves. If they have space, this node hands over.
+    // The client retries while the full nodes are freeing space, or this one is about to hand over.
     let is_undecided = || {
         if cx.engine.has_space_to_grow() {
-            is_full && (room == SpaceLevel::Full || cx.state.read().feed().window_keeps_values())
+            let is_freeing = cx.raft.quorum_credit_bytes() == Some(CREDIT_WAIT_BYTES);
+            is_full && (room == SpaceLevel::Full || is_freeing)
         } else {
-            has_successor(cx.raft)
+            cx.engine.expects_relief() || has_successor(cx.raft)
         }
     };
     if refusal.is_some() && !is_undecided() {
@@ -246,10 +251,9 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
 }
 
 /// Returns at least how many bytes this node can free without deleting current data.
-/// Only a leader without a successor compacts the window for its space.
-fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>) -> u64 {
+/// `compacts` says whether the leader would compact the window for that.
+fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>, compacts: bool) -> u64 {
     let (state, slot_bytes) = (cx.state.read(), cx.engine.meta().slot_bytes);
-    let compacts = cx.raft.is_leader_ready() && !has_successor(cx.raft);
     let with_live_max = |bytes_max| {
         let is_kept = |slot| {
             state.live_bytes(slot) > bytes_max || !compacts && state.superseded_bytes(slot) > 0
@@ -298,7 +302,10 @@ pub(crate) fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
 }
 
 /// The replication credit: how many entry bytes this node allows its leader to send.
-fn credit_bytes(engine: &Engine<impl Disk>, needs_entry: bool) -> u32 {
+fn credit_bytes(cx: &Context<'_, impl Disk, impl Outbox>, needs_entry: bool) -> u32 {
+    let engine = &*cx.engine;
+    // The leaders of earlier releases would take the credit for plenty of space.
+    let can_wait = || cx.state.read().level() >= CAPACITY_LEVEL;
     match engine.space_level() {
         _ if engine.health().is_missing_files => 0,
         SpaceLevel::Plenty | SpaceLevel::Low
@@ -309,6 +316,9 @@ fn credit_bytes(engine: &Engine<impl Disk>, needs_entry: bool) -> u32 {
         SpaceLevel::Plenty => {
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
+        }
+        SpaceLevel::Low if can_wait() && relief_bytes(cx, true) >= engine.meta().slot_bytes => {
+            CREDIT_WAIT_BYTES
         }
         SpaceLevel::Low => CREDIT_LOW_BYTES,
         SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,

@@ -410,8 +410,9 @@ fn stop_wakes_the_waiting_threads_and_refuses_entries() {
     assert_fails(idle.log.append(&["a"]), ErrorKind::Other);
 }
 
+/// One write is the last frame's watermark, and the other records the end of the log in META.
 #[test]
-fn closing_on_a_slow_disk_takes_one_write() {
+fn closing_on_a_slow_disk_takes_two_writes() {
     const WRITE_US: u64 = 200_000;
     let fixture = Fixture::new(&small());
     fixture.device.set_faults(SimFaults { write_us: WRITE_US..=WRITE_US, ..SimFaults::none() });
@@ -421,7 +422,7 @@ fn closing_on_a_slow_disk_takes_one_write() {
     }
     let start_us = fixture.device.now_us();
     fixture.log.finish().unwrap();
-    assert_eq!((fixture.device.now_us() - start_us) / WRITE_US, 1);
+    assert_eq!((fixture.device.now_us() - start_us) / WRITE_US, 2);
 }
 
 #[test]

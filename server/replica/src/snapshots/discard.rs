@@ -2,8 +2,9 @@
 //! the leader for permission to discard that data.
 //!
 //! The leader permits this only while the other voters are a working quorum, and another member has
-//! the history. The node then records that it is recovering, stops, and starts again with an empty
-//! log, as after `member rebuild`; see [`crate::recovery`].
+//! the history, except for runs that the leader has no space for. The node then records that it is
+//! recovering, stops, and starts again with an empty log, as after `member rebuild`; see
+//! [`crate::recovery`].
 //!
 //! The room is disk space or memory. The leader does not answer a request that it denies, so a node
 //! that lacks only memory installs the snapshot beyond its limit if it is offered once more: the

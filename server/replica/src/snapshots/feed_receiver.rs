@@ -228,7 +228,8 @@ impl FeedReceiver {
         !self.exhausted.is_empty() && raft.membership().members().iter().all(has_nothing)
     }
 
-    fn may_fetch(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
+    /// Whether this node has had space for further runs for long enough to fetch them.
+    pub(super) fn may_fetch(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
         cx.now >= self.fetch_at && has_space_for_history(cx.engine)
     }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use engine::format::FORMAT_VERSION;
-use protocol::{ErrorCode, Operation};
+use protocol::{Certainty, ErrorCode, Operation};
 use replica::Answer;
 use state::{CAPACITY_LEVEL, Command, encode_operations};
 
@@ -29,10 +29,12 @@ fn random_key(number: u64) -> Bytes {
     [b'r'].into_iter().chain((0..25).flat_map(&mut next)).collect()
 }
 
-/// Puts batches of 200 keys until the disks are full. Returns the number of keys.
-fn fill_with_random_keys(cluster: &mut Cluster, leader: u64) -> u64 {
+/// Puts batches of 200 keys until the disks are full. Returns the number of keys. A leader that is
+/// full before its followers hands over.
+fn fill_with_random_keys(cluster: &mut Cluster) -> u64 {
     let mut count = 0;
-    for _ in 0..3_000 {
+    for _ in 0..10_000 {
+        let leader = cluster.leader();
         let put = |number| Operation::put(random_key(number), "");
         let operations = encode_operations(&(count..count + 200).map(put).collect::<Vec<_>>());
         let Answer::Error(error) = cluster.execute(leader, &Command::Transaction { operations })
@@ -43,12 +45,9 @@ fn fill_with_random_keys(cluster: &mut Cluster, leader: u64) -> u64 {
         if error.code == ErrorCode::ResourceExhausted {
             return count;
         }
-        assert_eq!(error.code, ErrorCode::TooManyRequests, "{error}");
+        assert_eq!(error.certainty, Certainty::NotDone, "{error}");
     }
-    panic!(
-        "neither accepted nor refused: {count} keys, {:?}",
-        cluster.node(leader).engine().status()
-    );
+    panic!("neither accepted nor refused: {count} keys, {:?}", cluster.node(1).engine().status());
 }
 
 fn delete_all(cluster: &mut Cluster, leader: u64) {
@@ -70,19 +69,20 @@ fn compact_all(cluster: &mut Cluster, leader: u64) {
 /// that had been full rejected small keys while almost empty.
 #[test]
 fn space_of_large_values_serves_small_keys() {
-    let (mut new, leader) = with_disks(16);
-    let expected = fill_with_random_keys(&mut new, leader);
+    let expected = fill_with_random_keys(&mut with_disks(16).0);
 
     let (mut cluster, leader) = with_disks(16);
     let count = fill(&mut cluster, leader, 0);
     delete(&mut cluster, leader, (0..count).collect());
     cluster.advance_seconds(5);
-    let accepted = fill_with_random_keys(&mut cluster, leader);
+    let accepted = fill_with_random_keys(&mut cluster);
     assert!(accepted * 10 >= expected * 9, "{accepted} of {expected} keys");
 
     // These checkpoints are as large as their bound, and must still fit.
+    let leader = cluster.leader();
     delete_all(&mut cluster, leader);
     cluster.advance_seconds(5);
+    let leader = cluster.leader();
     assert!(fill(&mut cluster, leader, 0) * 10 >= count * 9);
 }
 

@@ -287,6 +287,7 @@ impl Cluster {
     }
 
     /// Steps until `look` returns a value. Panics after ten simulated seconds.
+    #[track_caller]
     pub(crate) fn run_until<T>(&mut self, mut look: impl FnMut(&mut Cluster) -> Option<T>) -> T {
         for _ in 0..10_000 {
             if let Some(found) = look(self) {

@@ -97,7 +97,8 @@ impl Half {
 /// Repeatedly fills the disks, deletes half of the keys, and checks that writes resume.
 /// `full(id, leader)` selects the nodes whose disks are small enough to fill up.
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
-    let (mut cluster, leader) = Cluster::led();
+    let (mut cluster, mut leader) = Cluster::led();
+    let are_all_full = (1..=3).all(|id| full(id, leader));
     cluster.run_until(|cluster| {
         let ready = (1..=3).map(|id| cluster.node(id).engine().status().slots_ready);
         ready.into_iter().all(|ready| ready == 6).then_some(())
@@ -122,7 +123,9 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
             (1..=3).all(has_room).then_some(())
         });
         check_count(&mut cluster, keys.len());
-        assert_eq!(cluster.ready_leader(), Some(leader), "the leader is unchanged");
+        // If both followers have space first, a full leader hands over instead of compacting.
+        let earlier = std::mem::replace(&mut leader, cluster.leader());
+        assert!(are_all_full || leader == earlier, "the leader is unchanged");
     }
 }
 
@@ -156,7 +159,7 @@ fn cluster_whose_checkpoint_reserve_fills_the_disks_serves_again_after_a_range_d
         matches!(answer, Answer::Error(error) if error.code == ErrorCode::ResourceExhausted)
     };
     for round in 0.. {
-        assert!(round < 1_000, "the disks never fill");
+        assert!(round < 10_000, "the disks never fill");
         if is_full(&mut cluster, round) {
             // Compacting the history frees some space.
             cluster.advance(3_000);
@@ -184,7 +187,15 @@ fn full_leader_rejects_writes_and_recovers_if_only_one_follower_has_space() {
 fn full_leader_hands_over_to_followers_that_have_space() {
     let (mut cluster, leader) = Cluster::led();
     cluster.disk(leader).set_capacity(Some(24 << 20));
-    let end = fill(&mut cluster, leader, 0);
+    let mut end = 0;
+    while cluster.ready_leader() == Some(leader) {
+        assert!(end < 1_000, "the disk never fills");
+        let command = Command::Put { key: key(end), value: vec![7; VALUE_BYTES].into() };
+        match cluster.execute(leader, &command) {
+            Answer::Error(error) => assert_ne!(error.code, ErrorCode::ResourceExhausted, "{error}"),
+            _ => end += 1,
+        }
+    }
     let successor = cluster.run_until(|cluster| cluster.ready_leader().filter(|id| *id != leader));
     assert!((end..end + 100).all(|number| put(&mut cluster, successor, number)));
 }

@@ -34,6 +34,10 @@ pub(super) fn pick(plan: &Plan, variant: u64, ctx: &Context) -> Tuning {
         // The logs of a run are short.
         tuning.snapshot_lag_bytes_min = 16 << 10;
     }
+    if plan.profile == Profile::Capacity {
+        // The disks are really full, and the driver waits for a node that has discarded its data.
+        return tuning;
+    }
     // The other runs destroy or rebuild nodes without counting one that has discarded its data.
     let may_discard =
         matches!(plan.profile, Profile::Disk | Profile::Chaos) && plan.healing_plan.is_none();
