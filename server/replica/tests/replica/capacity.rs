@@ -69,9 +69,10 @@ fn compact_all(cluster: &mut Cluster, leader: u64) {
 /// that had been full rejected small keys while almost empty.
 #[test]
 fn space_of_large_values_serves_small_keys() {
-    let expected = fill_with_random_keys(&mut with_disks(16).0);
+    // A partly dead log file must be less than a tenth of the data.
+    let expected = fill_with_random_keys(&mut with_disks(24).0);
 
-    let (mut cluster, leader) = with_disks(16);
+    let (mut cluster, leader) = with_disks(24);
     let count = fill(&mut cluster, leader, 0);
     delete(&mut cluster, leader, (0..count).collect());
     cluster.advance_seconds(5);
