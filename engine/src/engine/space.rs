@@ -94,15 +94,13 @@ impl<D: Disk> Engine<D> {
         self.relief_bytes >= self.meta.slot_bytes
     }
 
-    /// Whether there is space for more data, at the latest after the [expected
-    /// relief](Engine::expect_relief). [`Engine::appendable_bytes`] then allows one slot of entries
-    /// during the two checkpoints that free one.
+    /// Whether there is space for more data. With [expected relief](Engine::expect_relief), data may
+    /// also take free slots on a full disk. It never takes the reserves for a full disk and for the
+    /// next checkpoint, because the relief depends on them.
     pub fn has_space_to_grow(&self) -> bool {
-        // The checkpoints that bring the relief need the reserve, so growth must not outrun it.
-        let lack = self.spare_bytes_needed().saturating_sub(self.spare.bytes());
-        let needed = if self.spare.is_starved() { self.shortfall_bytes() + lack } else { 0 };
-        self.space_level() == SpaceLevel::Plenty
-            || self.relief_bytes >= needed.max(self.meta.slot_bytes) && !self.slots.is_exhausted()
+        let has_reserves =
+            !self.spare.is_starved() && self.slots.ready_count() > self.slots.reserve();
+        self.space_level() == SpaceLevel::Plenty || self.expects_relief() && has_reserves
     }
 
     /// Lets the engine return surplus log files to the file system from now on. The first return

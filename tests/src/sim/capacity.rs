@@ -85,8 +85,9 @@ impl Capacity {
     ) -> Option<MachineAction> {
         self.advance(nodes, process, ctx).unwrap_or_else(|reason| {
             let (cycle, shape) = (self.cycle + 1, self.plan.shape(self.cycle));
-            let resource = self.plan.resource;
-            ctx.oracle.fail(|| format!("{resource:?} cycle {cycle} with {shape:?}: {reason}"));
+            let (resource, nodes) = (self.plan.resource, members::describe(nodes));
+            let fault = format!("{resource:?} cycle {cycle} with {shape:?}: {reason}; {nodes}");
+            ctx.oracle.fail(|| fault);
             None
         })
     }
@@ -101,7 +102,7 @@ impl Capacity {
         let now_us = ctx.now_us();
         if let Some(disturbance) = &mut self.disturbance {
             if now_us > self.progress_us + RECOVERY_US_MAX {
-                return Err(format!("{disturbance:?} does not end: {}", members::describe(nodes)));
+                return Err(format!("{disturbance:?} does not end"));
             }
             let action = disturbance.advance(nodes, &mut self.random, ctx);
             if disturbance.has_ended() {

@@ -140,7 +140,25 @@ pub(super) fn describe(nodes: &[Node]) -> String {
     let describe_node = |node: &Node| {
         let progress = node.replica().map(|replica| {
             let applied = replica.state().read().applied_index();
-            (replica.raft().role(), applied, replica.engine().space_level())
+            let (raft, engine) = (replica.raft(), replica.engine());
+            let status = engine.status();
+            let checkpoints: Vec<_> =
+                engine.checkpoints().iter().map(|it| (it.at.index, it.body_bytes)).collect();
+            format!(
+                "{:?}, log {} to {}, applied {applied}, {:?}, {} log files ({} live, {} held, {} \
+                 free), spare {}, checkpoints {checkpoints:?}, relief {}, quorum credit {:?}",
+                raft.role(),
+                status.log_start.index,
+                status.last.index,
+                status.room,
+                status.slots,
+                status.slots_live,
+                status.slots_held,
+                status.slots_ready,
+                status.spare_bytes,
+                engine.expects_relief(),
+                raft.quorum_credit_bytes(),
+            )
         });
         format!("node {}: {progress:?}, {} bytes on disk", node.id(), node.disk().used_bytes())
     };
