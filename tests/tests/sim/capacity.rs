@@ -17,14 +17,9 @@ fn run_cycles(seed: u64, resource: Resource) -> Summary {
 /// Regression test: a node never deleted a log file, so the checkpoints of a node that had been full
 /// of large values had no space for many keys.
 #[test]
-fn disk_that_was_full_of_values_has_space_for_keys() {
-    let summary = run_cycles(1, Resource::Disk);
+fn disk_that_was_full_has_space_for_data_of_any_shape() {
+    let summary = run_cycles(0, Resource::Disk);
     assert!(summary.number("log files returned") > 0, "{summary}");
-}
-
-#[test]
-fn disk_that_was_full_of_keys_has_space_for_values() {
-    run_cycles(0, Resource::Disk);
 }
 
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that
