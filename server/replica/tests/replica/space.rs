@@ -191,9 +191,10 @@ fn full_leader_hands_over_to_followers_that_have_space() {
     while cluster.ready_leader() == Some(leader) {
         assert!(end < 1_000, "the disk never fills");
         let command = Command::Put { key: key(end), value: vec![7; VALUE_BYTES].into() };
-        match cluster.execute(leader, &command) {
-            Answer::Error(error) => assert_ne!(error.code, ErrorCode::ResourceExhausted, "{error}"),
-            _ => end += 1,
+        if let Answer::Error(error) = cluster.execute(leader, &command) {
+            assert_ne!(error.code, ErrorCode::ResourceExhausted, "{error}");
+        } else {
+            end += 1;
         }
     }
     let successor = cluster.run_until(|cluster| cluster.ready_leader().filter(|id| *id != leader));
