@@ -1,12 +1,9 @@
 //! The list of all metrics: each one's name, help text and source.
 
 use protocol::{QuotaStatus, Role};
-use replica::Availability;
-use replica::{Counters, Report};
-use service::counters::LatencyClass;
+use replica::{Availability, Counters, Report};
+use service::{budget::Pool, counters::LatencyClass};
 use support::json::{memory_use, role_name};
-
-use service::budget::Pool;
 
 use super::Snapshot;
 use super::metric::{Kind, Metric, Sample, Value};
