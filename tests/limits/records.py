@@ -99,7 +99,7 @@ class Records:
         position = f"{len(self.stored):020}"
         try:
             with self.client.session() as session, session.lock(f"consumer/{self._random.random()}") as lock:
-                # A consumer stores its position either by itself or together with the deletes.
+                # A consumer stores its position in a separate write or in the transaction that deletes.
                 session.put(POSITION_KEY, position)
                 session.transaction([Require(holds(lock.name, lock.token)), *map(Delete, keys), Put(POSITION_KEY, position)])
                 for key in keys:

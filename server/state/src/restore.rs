@@ -271,8 +271,8 @@ impl Restorer {
         }
     }
 
-    /// Returns whether so many records wait for the disk that the caller should push no more bytes
-    /// until it has reported the location of a batch.
+    /// Returns whether the caller must apply backpressure because of the backlog of unwritten
+    /// records. It should push no more bytes until it has reported the location of a batch.
     pub fn is_backlogged(&self) -> bool {
         matches!(&self.input_kind, InputKind::Peer(batcher) if batcher.is_backlogged())
     }
