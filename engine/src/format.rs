@@ -146,8 +146,8 @@ pub fn slot_temporary_path(slot: u32) -> String {
     format!("{SLOT_DIR}/{slot:08x}.tmp")
 }
 
-/// Returns the path of the tombstone of log file number `slot`: the empty file that replaces it once
-/// its space has been returned to the file system.
+/// Returns the path of the tombstone of log file number `slot`: the empty file that replaces the
+/// log file once its space has been returned to the file system.
 pub fn tombstone_path(slot: u32) -> String {
     format!("{SLOT_DIR}/{slot:08x}.del")
 }

@@ -233,7 +233,7 @@ impl Opening<'_> {
         self.io.sync_dir("")
     }
 
-    /// Replaces `META` if it has a replacement. If the disk is full, the next startup tries again.
+    /// Replaces `META` with `next_meta`, if set. If the disk is full, the next startup tries again.
     fn update_meta(&mut self, meta: &mut Meta) -> Result<(), OpenError> {
         let Some(next) = self.next_meta.take() else { return Ok(()) };
         match meta::write_next(&mut self.io, &next) {

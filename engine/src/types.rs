@@ -229,7 +229,8 @@ pub struct Meta {
     pub incarnation: u128,
     /// The size of every log file, in bytes.
     pub slot_bytes: u64,
-    /// A lower bound on the number of log files and tombstones, which lets recovery detect missing ones.
+    /// A lower bound on the number of log files and tombstones, which lets recovery detect missing
+    /// ones.
     pub slots_min: u32,
     /// Every log write (frame) up to this sequence number was durable when the log was last closed.
     pub closed_seq: u64,

@@ -180,8 +180,8 @@ impl CheckpointWriter {
         }
     }
 
-    /// A local checkpoint may turn out smaller than announced, so on a full disk it takes only the
-    /// space that it writes. A peer's snapshot needs the full announced size.
+    /// Extends the file to its announced size. A local checkpoint may turn out smaller, so on a
+    /// full disk it takes only the space that it writes. A peer's snapshot needs the full size.
     fn grow_to_announced(&mut self, from: u64, announced: u64, disk: &mut dyn Disk) {
         self.fallback_bytes = Some(from).filter(|_| self.origin == CheckpointOrigin::Local);
         self.grow_to(announced, disk);

@@ -14,11 +14,11 @@ use crate::format::META_APPLICATION_BYTES_MAX;
 use crate::meta::{self, update::Progress, update::Update};
 use crate::types::Meta;
 
-/// The state of the updates that do not block.
+/// The state of the non-blocking updates of `META`.
 #[derive(Debug, Default)]
 pub(super) struct MetaUpdates {
     running: Option<Update>,
-    /// Set while the last update has found the disk full: the earliest time of the next attempt.
+    /// Backoff deadline after an update has found the disk full.
     retry_at_us: Option<u64>,
     /// Whether the caller has announced a shutdown.
     is_closing: bool,
@@ -117,7 +117,8 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// A shutdown that has given up waiting for a checkpoint has no time for the record either.
+    /// Whether a shutdown must still record the end of the log. A shutdown that leaves a checkpoint
+    /// unfinished has run out of time, and skips the record.
     fn must_record_end(&self) -> bool {
         self.meta_updates.is_closing
             && self.writers.iter().all(Option::is_none)

@@ -266,7 +266,7 @@ struct Recovery<'a> {
     marked: Vec<(Location, Entry)>,
     /// See [`crate::Report::lost_segment`].
     lost_segment: Option<u64>,
-    /// Whether no file has `lost_segment`, and its file may have been returned.
+    /// Whether no slot has a valid header for `lost_segment`, and its slot may have been returned.
     is_lost_segment_returned: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Finds, checks and opens the log files of a directory, and creates the first one.
 //!
-//! Invariant: every slot number up to the highest has a log file or a tombstone. If a crash has left
-//! both, the log file counts.
+//! Invariant: every slot number up to the highest has a log file or a tombstone. If a crash has
+//! left both, startup keeps the log file and removes the tombstone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

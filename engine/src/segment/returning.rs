@@ -2,7 +2,7 @@
 //!
 //! The file is renamed to a *tombstone*, the directory is synced, and the file is truncated to zero
 //! bytes. The tombstone records that the slot is absent on purpose, so a missing file is still
-//! corruption. No step needs new space, a new inode or a new descriptor.
+//! corruption. No step needs a new inode or descriptor, and most file systems need no free space.
 //!
 //! Invariant: the file loses no block before its new name is durable (pitfall P9).
 

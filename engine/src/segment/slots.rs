@@ -204,7 +204,7 @@ impl SlotTable {
         self.slots.len() - self.tombstones.len()
     }
 
-    /// Returns the number after the highest slot.
+    /// Returns the highest slot number plus one. Returned slots count too.
     pub(crate) fn end(&self) -> u32 {
         u32::try_from(self.slots.len()).expect("slots are numbered in 32 bits")
     }
@@ -451,7 +451,7 @@ impl SlotTable {
     }
 
     /// Returns how many more log files should be freed, because the disk has no space for new ones.
-    /// One of them is for a starved checkpoint reserve, whose exact lack is unknown.
+    /// A starved checkpoint reserve adds one file, because its exact shortfall is unknown.
     pub(crate) fn shortfall(&self) -> usize {
         if !self.has_failed() && !self.is_spare_starved {
             return 0;
@@ -480,13 +480,13 @@ impl SlotTable {
         self.demand.slots_to_keep(self.ready_target)
     }
 
-    /// Returns when time alone may make a free log file surplus.
+    /// Returns the next deadline for a return: the log may become idle, or a backoff ends.
     pub(crate) fn next_return_us(&self) -> Option<u64> {
         let idle_us = self.demand.next_due_us().filter(|_| self.ready_count() > self.ready_target);
         idle_us.into_iter().chain(self.return_at_us).min()
     }
 
-    /// Whether more than `keep` log files are free, and the file system takes one back.
+    /// Whether more than `keep` log files are free, and no backoff delays the next return.
     pub(crate) fn has_more_than(&self, keep: usize) -> bool {
         self.ready_count() > keep && self.return_at_us.is_none()
     }

@@ -2,15 +2,15 @@
 //!
 //! | Condition | Free slots to keep |
 //! |---|---|
-//! | The log is idle | Those that preallocation aims for |
-//! | The log is busy | Twice as many, and twice the slots of a recent checkpoint interval |
+//! | The log is idle | The preallocation target |
+//! | The log is busy | Twice that target, plus twice the slots of a recent checkpoint interval |
 //!
 //! Each checkpoint frees about the slots that one interval has used, and the next interval needs
 //! them again. A steady load therefore returns no slot, and creates none.
 
 /// The log's growth is measured over periods of this length.
 const PERIOD_US: u64 = 10_000_000;
-/// The log is idle if it grows by less than this in one period: about two lone writes a second.
+/// The log is idle if it grows by less than this in one period: about two unbatched writes/s.
 const IDLE_BYTES: u64 = 256 << 10;
 
 /// The log's recent demand for slots.

@@ -127,8 +127,8 @@ impl<V: Clone, K: StoredKey> Builder<V, K> {
         self.run.append(run);
     }
 
-    /// Estimates the heap bytes of the finished tree if it has `len` keys, of which only those so
-    /// far are too long to be stored inline; see [`Tree::memory_bytes`].
+    /// Estimates the heap bytes of the finished tree if it has `len` keys. Assumes that the keys
+    /// not added yet are stored inline; see [`Tree::memory_bytes`].
     pub fn memory_bytes(&self, len: u64) -> u64 {
         len.saturating_mul(Tree::<V, K>::NODE_BYTES_PER_KEY).saturating_add(self.run.key_bytes)
     }

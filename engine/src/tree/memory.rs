@@ -9,7 +9,7 @@ use super::node::{Kind, Path};
 const NODE_SHARE_BYTES: usize = 16;
 
 impl<V, K: StoredKey> Tree<V, K> {
-    /// Assumes that leaves are 8/9 full.
+    /// The heap bytes of the nodes per key, assuming that leaves are 8/9 full.
     pub(super) const NODE_BYTES_PER_KEY: u64 =
         (size_of::<Item<V, K>>() * 9 / 8 + NODE_SHARE_BYTES) as u64;
     /// The heap bytes of a full leaf.
@@ -44,7 +44,7 @@ impl<V, K: StoredKey> Tree<V, K> {
         self.copied_bytes.unwrap_or(0)
     }
 
-    /// Must precede a write at `path`.
+    /// Counts the leaf at `path` if a write would copy it. Must precede that write.
     #[inline]
     pub(super) fn count_copy(&mut self, path: &Path) {
         if let Some(bytes) = &mut self.copied_bytes

@@ -99,7 +99,7 @@ impl Error {
         Error::Io { what: what.to_owned(), source: Arc::new(source.into()) }
     }
 
-    /// The error of a log that lacks `shortage`, or else disk space.
+    /// The error of a full log. `shortage` is the exhausted resource; `None` means disk space.
     pub(super) fn full(shortage: Option<Shortage>) -> Error {
         SHORTAGE.set(shortage);
         Error::Full

@@ -236,7 +236,7 @@ impl<D: Disk> SharedLog<D> {
     /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
     /// the next checkpoint has all the space that it can get.
     fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
-        // Entries that wait for a free file need one that only a new segment releases.
+        // After a torn write, the engine frees no log file until a new segment is open.
         if state.engine.lacks_slots() {
             state.engine.ensure_open_segment();
         }

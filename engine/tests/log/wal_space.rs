@@ -44,7 +44,8 @@ fn full_log_takes_checkpoints_of_a_growing_state() {
     });
 }
 
-/// Regression: a log of one entry kept all its files, and refused a checkpoint of an eighth of them.
+/// Regression: a log of one entry kept all its files, and refused a checkpoint of an eighth of
+/// their size.
 #[test]
 fn trimmed_log_returns_its_files_and_reopens_without_damage() {
     on_backends(|dir, options| {

@@ -58,7 +58,7 @@ pub use crate::system_memory::cgroup_memory_limit;
 
 const MIB: u64 = 1 << 20;
 
-/// Stands for the size limit of the feed until startup derives it from the size of the disk.
+/// A placeholder for the feed's size limit, which startup derives from the size of the disk.
 pub(crate) const FEED_BYTES_OF_DISK: u64 = u64::MAX - 1;
 
 /// Space that one log write needs in addition to the largest value. The space covers the headers

@@ -2,12 +2,12 @@
 //!
 //! | Part | Gets |
 //! | --- | --- |
-//! | Reserve: checkpoints, peers, probes, administrators and logins | an eighth, within [`RESERVE`] |
+//! | Reserve: checkpoints, peers, probes, admins and logins | an eighth, within [`RESERVE`] |
 //! | Clients | `--connections-max`, but they leave half of the limit, within [`BESIDE_CLIENTS`] |
 //! | Log files | the rest |
 //!
-//! A log that is already large takes room to grow from the clients. If that is not enough, its
-//! existing files also take from the reserve, because the node must open them all.
+//! A large existing log reduces the clients' share, so that it can still grow. If that is not
+//! enough, its files also use a part of the reserve, because the node must open them all.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

@@ -235,7 +235,7 @@ impl Compactor {
             since_ms: limits.feed_since_ms.unwrap_or(0),
             released_below,
             ended_leases: fitting.unwrap_or(u64::MAX).max(ENDED_LEASES_MIN).min(changes),
-            // The members report their sizes to a new leader in the same time as their scans.
+            // A new leader has the members' size reports once it knows their pins.
             fits_from: self.size_limit.floor(cx, &state, limits.feed_bytes, are_pins_known),
             has_length: limits.feed_since_ms.is_some() || limits.revisions < u64::MAX,
         };
@@ -261,7 +261,7 @@ impl Compactor {
             || refuses_growth(cx.raft, cx.engine);
         // Below this level, a member may need space for the whole window in its checkpoints.
         let takes_space = state.feed().window_keeps_values() || state.level() < CAPACITY_LEVEL;
-        // The last step frees nothing until its changes are freed.
+        // Wait until the changes of the previous step are freed, because only that frees space.
         let step = (is_short && takes_space && state.untrimmed() == 0)
             .then(|| floor_within(state, retained - retained / WINDOW_STEP_DIVISOR));
         // Checkpoints would have to hold a window that begins before its runs.

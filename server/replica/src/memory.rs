@@ -6,9 +6,9 @@
 //! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
 //! | The state exceeds its maximum | The leader compacts history |
 //! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
-//! | The state without its history exceeds that maximum | The leader rejects [growth](crate::quotas) |
+//! | The state without its history exceeds it | The leader rejects [growth](crate::quotas) |
 //! | An incoming snapshot and the state together exceed it | The node asks to discard its state |
-//! | Writes have copied much of what a checkpoint shares | Its rate limit ends; then applying slows |
+//! | Writes copy too much during a checkpoint | Its rate limit is lifted; then applying slows |
 //!
 //! Unless the limit is strict, the responses to the state's maximum also require that the system is
 //! short, or that the purge would make it so.
@@ -157,8 +157,8 @@ impl MemoryBudget {
         self.cache_bytes = status.cached_bytes + status.segment_cache_bytes;
     }
 
-    /// Limits what writes copy during a checkpoint. Must follow each step of `checkpointer`. Returns
-    /// whether entries that have waited for the checkpoint may now be applied.
+    /// Limits what writes copy during a checkpoint. Must follow each step of `checkpointer`.
+    /// Returns whether entries that have waited for the checkpoint may now be applied.
     ///
     /// Half of the free memory is available at once, and the other half as the view is encoded. So
     /// entries keep being applied even if they all write keys that the encoder reaches last.
@@ -200,7 +200,7 @@ impl MemoryBudget {
     }
 
     /// Whether a snapshot of `incoming_bytes` does not fit beside a state of `own_bytes`. A state
-    /// within the headroom does not count, because discarding it would gain next to nothing.
+    /// within the headroom does not count, because discarding it would free little memory.
     pub(crate) fn is_short_for_snapshot(&self, own_bytes: u64, incoming_bytes: u64) -> bool {
         self.is_enforced(0)
             && own_bytes > self.headroom_bytes()

@@ -7,7 +7,7 @@
 //! | Condition | Response |
 //! | --- | --- |
 //! | A checkpoint began since the batch did | Its runs are dropped, since it may lack their slots |
-//! | A full disk does not accept a batch | Until there is space, no run is written, and no backlog is kept |
+//! | A full disk does not accept a batch | Runs and the backlog are skipped until there is space |
 //! | Changes arrive faster than their runs become durable | The node applies entries more slowly |
 //! | A follower's backlog never ends | The backlog is dropped, and fetched from a peer later |
 
@@ -43,7 +43,7 @@ pub(crate) struct RunWriter {
     /// Whether the next turn should look for unwritten changes.
     is_due: bool,
     backlog_since: Option<Micros>,
-    /// Since when the disk has been short of space, and no run has become durable although one waits.
+    /// Since when a run has waited to become durable on a disk that is short of space.
     waiting_since: Option<Micros>,
     /// Whether the disk has had no space for a run, and is still short.
     is_blocked: bool,

@@ -259,8 +259,8 @@ impl PowerTest {
         self.restore_power()
     }
 
-    /// The disk of the node `first` fails first. Otherwise the leader's disk fails last, so that the
-    /// leader has time to acknowledge a write wrongly.
+    /// The disk of the node `first` fails first. Otherwise the leader's disk fails last, so that
+    /// the leader has time to acknowledge a write wrongly.
     fn cut_power(
         &mut self,
         first: Option<u64>,

@@ -962,7 +962,7 @@ impl Node {
         Ok(())
     }
 
-    /// Counts the log files that the turn has begun to return, and sometimes cuts the power right after.
+    /// Counts the log files that the turn has begun to return, and sometimes then cuts the power.
     fn interrupt_file_returns(&mut self, ctx: &mut Context) {
         let returned = self.process.as_ref().map_or(0, |it| it.fuse.take_returned_files());
         ctx.counters.log_files_returned += returned;

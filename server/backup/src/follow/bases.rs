@@ -22,7 +22,7 @@ const COPY_BYTES: usize = 1 << 20;
 /// How long a base waits for changes that the reader has not delivered. The cluster may be gone, and
 /// the base is then their only copy.
 const CHANGES_WAIT_MS: u64 = 30_000;
-/// The least time between the bases for two stalls of the reader, which an overload can cause.
+/// The minimum interval between bases that reader stalls trigger. An overload can cause stalls.
 const STALL_BASES_INTERVAL_MS: u64 = 15 * 60 * 1_000;
 
 /// See the [module documentation](self).

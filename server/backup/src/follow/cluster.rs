@@ -102,8 +102,8 @@ impl Remote {
         Ok(self.runtime.block_on(self.client.call(request))?)
     }
 
-    /// Sends `watch` to each member in turn, and returns the first page. Returns `None` if a member
-    /// that has given no clear answer may have the page.
+    /// Sends `watch` to each member in turn, and returns the first page. Returns `None` if no
+    /// member has returned a page, but some member was unreachable or inconclusive.
     async fn ask_every_member(&self, watch: &Watch) -> Result<Option<Response>, Failure> {
         let members = self.client.members().await?.members;
         let mut undecided: BTreeSet<_> = members.iter().map(|it| it.peer.node).collect();

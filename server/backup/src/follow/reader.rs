@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | the changes are compacted | continues after a gap |
 //! | no member can read them for [`STALL_MS`] | continues after a gap |
-//! | the cluster answers other requests | retries, and after [`STALL_MS`] bases no longer wait for it |
+//! | the cluster answers other requests | retries; after [`STALL_MS`], bases stop waiting |
 //! | otherwise | retries |
 
 use std::io;
@@ -152,7 +152,7 @@ impl<C: Cluster> Reader<C> {
         }
     }
 
-    /// Tells an outage from a failure that affects only the changes.
+    /// Distinguishes a cluster outage from a failure that affects only reads of the changes.
     fn check_cluster(&mut self, now_ms: u64) -> Result<(), Fault> {
         let status = self.cluster.status();
         let mut state = self.shared.state.lock();
@@ -183,7 +183,7 @@ impl<C: Cluster> Reader<C> {
         Err(ReadError::Failed(fault))
     }
 
-    /// Like [`require_same_history`], but a revision that stays unreadable cannot be checked either.
+    /// Like [`require_same_history`], but skips the check if the revision stays unreadable.
     fn check_history(&mut self, revision: u64, time_ms: u64, now_ms: u64) -> Result<(), Fault> {
         match require_same_history(&mut self.cluster, revision, time_ms) {
             Err(Fault::Cluster(failure))

@@ -22,7 +22,7 @@ use crate::stored::Stored;
 /// How long an upload may be missing from a listing before the object counts as lost.
 const LISTING_DELAY_MS_MAX: u64 = 60_000;
 
-/// How long the reader must fail on a cluster that works before the agent acts without it. It
+/// How long reads must fail on an available cluster before the reader counts as stalled. This time
 /// covers an election, and the repair of a value from a peer.
 pub(super) const STALL_MS: u64 = 10_000;
 

@@ -1,7 +1,7 @@
 //! The retention of the cluster: the most generous of its members' limits.
 //!
 //! From `CAPACITY_LEVEL` on, each member stores its configured limits in a metadata record. A
-//! record counts while its node is a member, running or not. A member without a record has no say,
+//! record counts while its node is a member, running or not. A member without a record is ignored,
 //! so below that level the leader's limits apply.
 
 use bytes::{Bytes, BytesMut};

@@ -2,8 +2,8 @@
 //!
 //! The limit is physical, and the same changes take different space on each member. The feed
 //! therefore keeps what fits on at least one member, so that its length does not depend on which
-//! member leads. Only a member that has the whole feed and keeps up with the log has a say: any
-//! other is below the limit for the wrong reason. If no member has a say, the leader's size counts.
+//! member leads. Only members that have the whole feed and keep up with the log count, because an
+//! incomplete feed is smaller. If there is no such member, the leader's size counts.
 
 use std::collections::BTreeMap;
 
@@ -54,8 +54,10 @@ impl SizeLimit {
         self.reports.insert(peer, (revision, now));
     }
 
-    /// Returns the first revision that a feed of `bytes` keeps. Requires: this node is the leader.
-    /// It has led for long enough to have the reports if `are_reports_known`.
+    /// Returns the first revision that a feed of `bytes` keeps. `are_reports_known` says whether
+    /// this node has led for long enough to have its peers' reports.
+    ///
+    /// Requires: this node is the leader.
     pub(super) fn floor(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,

@@ -26,8 +26,8 @@ const MEMBERS: u8 = 3;
 const LEASE_TIMER: u8 = 5;
 const NO_LEASE: u8 = 6;
 
-/// Whether a command may grow the state. A leader whose memory or disk is full weighs the commands
-/// that may, and admits the others.
+/// Whether a command may grow the state. A leader whose memory or disk is full estimates the growth
+/// of such commands, and admits all others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpaceNeed {
     /// The command stores data, which may replace other data.

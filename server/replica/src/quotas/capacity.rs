@@ -1,7 +1,7 @@
 //! Decides which commands a leader admits while its memory is full or disk space is low.
 //!
 //! Such a *shortage* is a full quota on all keys. Sessions, leases and locks still get a *headroom*
-//! beyond what the state used when this leader met the shortage.
+//! beyond what the state used when this leader detected the shortage.
 //!
 //! | The command | Result |
 //! | --- | --- |
@@ -37,10 +37,10 @@ const DISK_HEADROOM_DIVISOR: u64 = 16;
 /// The usage of a quota that admits no growth.
 const FULL: Usage = Usage { used: Amount::ZERO, limit: Amount::ZERO, freed: Amount::ZERO };
 
-/// Weighs commands on a leader that has a shortage.
+/// Admission control on a leader that has a shortage.
 #[derive(Default)]
 pub(crate) struct CapacityGuard {
-    /// The shortages that this node has met as the leader of `term`.
+    /// The shortages that this node has detected as the leader of `term`.
     shortages: Vec<Shortage>,
     term: Term,
     /// The unapplied writes that the shortages have admitted.
@@ -60,7 +60,7 @@ struct Shortage {
     /// Where the headroom begins: the usage once the writes before the shortage are applied.
     base_bytes: u64,
     headroom_bytes: u64,
-    /// An entry at or after those writes, until it is applied.
+    /// An entry at or after the writes that preceded the shortage; `None` once it is applied.
     unchecked_upto: Option<LogIndex>,
 }
 
@@ -82,7 +82,7 @@ enum Refusal {
 }
 
 impl CapacityGuard {
-    /// Returns the error for an encoded command, or admits it. `is_disk_full` applies to the cluster.
+    /// Returns the error for an encoded command, or admits it. `is_disk_full` is cluster-wide.
     ///
     /// Requires: this node leads.
     #[inline]

@@ -6,9 +6,9 @@
 //! recovering, stops, and starts again with an empty log, as after `member rebuild`; see
 //! [`crate::recovery`].
 //!
-//! The room is disk space or memory. The leader does not answer a request that it denies, so a node
-//! that lacks only memory installs the snapshot beyond its limit if it is offered once more: the
-//! cluster may need this node for its quorum.
+//! The node may lack disk space or memory. The leader does not answer a request that it denies. A
+//! node that lacks only memory therefore installs the next offered snapshot beyond its limit,
+//! because the cluster may need this node for its quorum.
 
 use engine::Engine;
 use engine::disk::Disk;
@@ -33,7 +33,7 @@ pub(super) struct Discard {
     asked: Option<(NodeId, Micros)>,
     /// Whether the last request was for memory.
     lacks_memory: bool,
-    /// The applied index at the last rejection for memory, and the number of those at that index.
+    /// The applied index at the last rejection for memory, and the rejections at that index.
     memory_rejections: (u64, u32),
 }
 

@@ -316,8 +316,8 @@ impl Receiver {
         Progress::Wait
     }
 
-    /// Whether the disk keeps up with the received values, the records behind them, and the progress
-    /// files.
+    /// Whether the disk keeps up with the received values, the records behind them, and the
+    /// progress files.
     fn may_pull(&self) -> bool {
         self.batches.len() <= BATCHES_MAX && !self.body.is_backlogged() && !self.resume.is_lagging()
     }

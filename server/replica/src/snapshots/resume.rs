@@ -33,7 +33,7 @@ pub(super) struct ResumeWriter {
     /// a restart.
     persisted: u64,
     phase: Phase,
-    /// Whether the records for the next file are complete, and wait in memory for the previous file.
+    /// Whether the next file's records are complete, and wait in memory for the previous file.
     is_lagging: bool,
 }
 

@@ -145,8 +145,8 @@ fn discard_needs_no_free_space() {
     assert_starts_empty_and_in_doubt(&mut cluster, follower);
 }
 
-/// Regression: the full members had dropped their runs, so the leader never let the follower discard
-/// the last copy.
+/// Regression: the full members had dropped their runs, so the leader never let the follower
+/// discard the last copy.
 #[test]
 fn follower_installs_the_largest_state_that_equal_disks_accept() {
     let (mut cluster, leader) = Cluster::led_with_short_logs();

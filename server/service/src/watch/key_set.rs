@@ -3,7 +3,7 @@
 //! The set cuts its keys to a common maximum length, the *depth*, and stores each as the length of
 //! the prefix that it shares with its predecessor, the length of the rest, and the rest.
 //!
-//! Invariant: the set never denies that a range contains a key from which it was built.
+//! Invariant: a range query may give a false positive, but never a false negative.
 
 use protocol::KeyRange;
 

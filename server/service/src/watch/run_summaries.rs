@@ -1,8 +1,8 @@
 //! Remembers which keys the runs of the feed change, so that a watch skips the runs without events.
 //!
-//! The first watch that reads a run in vain summarizes it for all others. A summary has the run's
-//! keys, and an *outline* of at most [`OUTLINE_KEYS_MAX`] prefixes that cover them. At the memory
-//! limit, the oldest summaries lose their keys, and much later their outlines.
+//! The first watch that finds no events in a run summarizes it for all others. A summary has the
+//! run's keys, and an *outline* of at most [`OUTLINE_KEYS_MAX`] prefixes that cover them. At the
+//! memory limit, the keys of the oldest summaries are evicted first, and their outlines much later.
 //!
 //! Watches that resume together reach a new run together. They then share the work: while one reads
 //! that run, each of the others *reads ahead* and summarizes a later one.
@@ -99,9 +99,9 @@ impl RunSummaries {
 
     /// Decides how a watch on `range` continues from `after`, up to `limit` at most.
     ///
-    /// A watch that `has_waited` for a read reports what it can skip, or reads its own next run. It
-    /// so advances whatever the others do. Any other watch skips and reads in one step, because the
-    /// watches of a connection take turns, and would otherwise each take one for every run.
+    /// A watch that `has_waited` for a read reports what it can skip, or reads its own next run, so
+    /// it makes progress regardless of other watches. Any other watch skips and reads in one step.
+    /// The watches of a connection take turns, and each would otherwise need a turn for every run.
     ///
     /// Requires: a run of `feed` holds the change after that position.
     pub(crate) fn advance(

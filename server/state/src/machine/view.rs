@@ -31,8 +31,8 @@ impl State {
         if !self.may_omit_history() || self.feed().tail_from() == held_from {
             return self.view();
         }
-        // Only the window keeps the previous values of a run, so the runs of a lost window must never
-        // rebuild a later one.
+        // Only the window keeps the previous values of a run, so the runs of a lost window must
+        // never rebuild a later window.
         let mut runs = self.runs.clone();
         runs.distrust_from(self.feed().window_from());
         self.view_from(held_from, &runs)

@@ -21,7 +21,7 @@ use crate::quota::Amount;
 
 /// The largest lock key, with its value.
 const LOCK_KEY_BYTES_MAX: i64 = 1 << 10;
-/// A session or a lease that has this many keys stores data in them.
+/// Further keys of a session or a lease that has this many count as plain keys.
 const LOCK_KEYS_MAX: i64 = 100;
 /// About the memory of a session, a lock or a key, without its name.
 const RECORD_BYTES: u64 = 256;
@@ -137,9 +137,9 @@ impl KeyGrowth<'_> {
         (growth != Amount::ZERO && growth.keys <= LOCK_KEYS_MAX).then(|| bytes_of(growth))
     }
 
-    /// Returns about how much memory the overwrites add whatever their size: a short value moves
-    /// from the log into the index, and an expiry needs a copy of the key. Each key that the command
-    /// removes makes up for one such overwrite.
+    /// Returns about how much memory the overwrites add regardless of their size: a short value
+    /// moves from the log into the index, and an expiry needs a copy of the key. Each key that the
+    /// command removes offsets one such overwrite.
     pub fn enlarged_bytes(&self) -> u64 {
         let enlarged = find(&self.charges, ENLARGED_KEYS).growth;
         let is_covered = enlarged.keys == 0 || enlarged.keys + self.net(KeyClass::All).keys <= 0;
