@@ -73,6 +73,11 @@ impl ExpectedFiles {
         self.0.lock().keys().filter(|path| is_slot(path)).count() as u64
     }
 
+    /// Returns the paths of the log files. Their numbers have gaps where files were returned.
+    pub(super) fn slot_paths(&self) -> Vec<String> {
+        self.0.lock().keys().filter(|path| is_slot(path)).cloned().collect()
+    }
+
     /// Returns the first needed path below `root` that is gone or leads to another file. Blocks,
     /// but holds no lock during a system call.
     ///

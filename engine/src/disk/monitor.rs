@@ -73,8 +73,7 @@ impl Monitor {
     pub fn check(&mut self, notify: &mut dyn FnMut(Notice)) -> Option<Duration> {
         let dir = self.dir.upgrade()?;
         let count = dir.expected.slots_count();
-        let checked =
-            self.check_files(&dir, notify).and_then(|()| self.adjust_reserve(&dir, count));
+        let checked = self.check_files(&dir, notify).and_then(|()| self.adjust_reserve(&dir));
         let was_failing = std::mem::replace(&mut self.is_failing, checked.is_err());
         if let (Err(error), false) = (checked, was_failing) {
             notify(Notice::Unchecked(error));
@@ -112,13 +111,13 @@ impl Monitor {
         Ok(())
     }
 
-    fn adjust_reserve(&self, dir: &DataDir, slots_count: u64) -> io::Result<()> {
+    fn adjust_reserve(&self, dir: &DataDir) -> io::Result<()> {
         if self.is_suspect {
             return Ok(());
         }
         // A directory with a size limit exceeds it only while a copy shares its blocks.
         let has_base = self.space_bytes_max == 0;
-        let size = ReserveSize { slot_bytes: self.slot_bytes, slots_count, has_base };
-        dir.reserve.adjust(&dir.root, size)
+        let size = ReserveSize { slot_bytes: self.slot_bytes, has_base };
+        dir.reserve.adjust(&dir.root, &dir.expected, size)
     }
 }

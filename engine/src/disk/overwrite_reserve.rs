@@ -25,9 +25,10 @@ use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
+use super::expected::ExpectedFiles;
 use super::file_system::{self, FileSystem, Sharing};
 use super::health::is_low_on_free_space;
-use crate::format::{BLOCK_BYTES, SLOT_DIR, slot_path};
+use crate::format::{BLOCK_BYTES, SLOT_DIR};
 
 /// The name of the file, which lives on the file system of the slots.
 pub(super) const RESERVE_NAME: &str = "RESERVE";
@@ -62,7 +63,6 @@ pub(super) struct OverwriteReserve {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReserveSize {
     pub(super) slot_bytes: u64,
-    pub(super) slots_count: u64,
     /// Whether to take precautions without evidence that overwrites need space: the base while no
     /// block is shared, and the margin on a file system of unknown behavior.
     pub(super) has_base: bool,
@@ -116,8 +116,13 @@ impl OverwriteReserve {
     }
 
     /// Brings the file to the size that it should have, as far as the free space allows. Blocks.
-    pub(super) fn adjust(&self, root: &OwnedFd, size: ReserveSize) -> io::Result<()> {
-        let ReserveSize { slot_bytes, has_base, .. } = size;
+    pub(super) fn adjust(
+        &self,
+        root: &OwnedFd,
+        files: &ExpectedFiles,
+        size: ReserveSize,
+    ) -> io::Result<()> {
+        let ReserveSize { slot_bytes, has_base } = size;
         let base = BASE_SLOTS * slot_bytes;
         let is_first = self.base_bytes.swap(base, Ordering::Relaxed) == u64::MAX;
         let slots = fs::openat(root, SLOT_DIR, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
@@ -137,7 +142,7 @@ impl OverwriteReserve {
                 return Ok(());
             }
             Sharing::Countable if file_system::free_bytes(&slots)? >= ROOMY_BYTES => 0,
-            Sharing::Countable => shared_slot_bytes(root, size)?,
+            Sharing::Countable => shared_slot_bytes(root, files, slot_bytes)?,
             Sharing::Uncountable if self.is_low.load(Ordering::Relaxed) => base,
             Sharing::Uncountable => 0,
         };
@@ -183,11 +188,15 @@ fn resize(root: &OwnedFd, wanted: u64, step: u64, free_min: u64) -> io::Result<u
     Ok(held)
 }
 
-fn shared_slot_bytes(root: &OwnedFd, size: ReserveSize) -> io::Result<u64> {
-    let (mut bytes, bytes_max) = (0, SHARED_SLOTS_MAX * size.slot_bytes);
-    for slot in (0..).take_while(|slot| u64::from(*slot) < size.slots_count) {
+fn shared_slot_bytes(root: &OwnedFd, files: &ExpectedFiles, slot_bytes: u64) -> io::Result<u64> {
+    let (mut bytes, bytes_max) = (0, SHARED_SLOTS_MAX * slot_bytes);
+    for path in files.slot_paths() {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        bytes += shared_bytes(&fs::openat(root, slot_path(slot), flags, Mode::empty())?)?;
+        bytes += match fs::openat(root, path, flags, Mode::empty()) {
+            // The engine has just returned the file.
+            Err(Errno::NOENT) => 0,
+            opened => shared_bytes(&opened?)?,
+        };
         if bytes >= bytes_max {
             return Ok(bytes_max);
         }

@@ -11,7 +11,7 @@ use super::intercept::{intercept, path_of};
 use super::{BLOCK_BYTES, DataDir, Directory, DurableBy, PageCache};
 use crate::disk::monitor::Monitor;
 use crate::disk::{data_dir, open};
-use crate::format::SLOT_DIR;
+use crate::format::{SLOT_DIR, slot_path};
 use crate::{DirLock, Options};
 
 pub(in crate::disk) const EXT4: u32 = 0xEF53;
@@ -125,6 +125,39 @@ fn slots_need_free_space_unless_they_are_known_to_be_overwritten_in_place() {
     for (name, magic) in [("ext4", EXT4), ("XFS", 0x5846_5342), ("tmpfs", 0x0102_1994)] {
         assert!(!is_low_on(magic, 512, 32, 0), "{name}");
     }
+}
+
+/// Regression: the monitor opened log files by consecutive numbers. After a file had been returned,
+/// every check failed, and a node that had been low on space stayed so.
+#[test]
+fn shared_blocks_are_counted_in_the_log_files_that_remain() {
+    const XFS: u32 = 0x5846_5342;
+    if !kit::require(kit::Capability::SeccompNotifications) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join(SLOT_DIR)).unwrap();
+    let opened = Arc::new(DataDir::open(dir.path(), PageCache::Use).unwrap());
+    for slot in [1, 3, 4] {
+        File::create(dir.path().join(slot_path(slot))).unwrap();
+        opened.expected.opened(&slot_path(slot), None);
+    }
+    opened.expected.begin_change(&slot_path(3));
+    fs::remove_file(dir.path().join(slot_path(3))).unwrap();
+    let mut monitor = Monitor::new(&opened, &Options::default());
+    let mut mapped_count = 0;
+    let run = || monitor.check(&mut |notice| panic!("{notice:?}"));
+    intercept(&[libc::SYS_fstatfs, libc::SYS_ioctl], run, |number, args| {
+        if number == libc::SYS_ioctl {
+            mapped_count += 1;
+            return Some(0);
+        }
+        let mut stat = rustix::fs::statfs("/").unwrap();
+        (stat.f_type, stat.f_frsize) = (XFS.into(), 1 << 20);
+        (stat.f_blocks, stat.f_bavail) = (512, 32);
+        Some(answer_statfs(args, stat))
+    });
+    assert_eq!(mapped_count, 2);
 }
 
 #[test]
