@@ -18,8 +18,9 @@ pub(crate) struct Candidate {
 /// of a run, so a large set of nearly empty files is split across runs.
 const VICTIMS_MAX: usize = 8;
 
-/// A log file that is more than this percent live is never garbage-collected.
-const LIVE_PERCENT_MAX: u64 = 90;
+/// Only a log file that is less than this percent live is garbage-collected, because large values
+/// can leave a quarter of the destination file unused.
+const LIVE_PERCENT_MAX: u64 = 75;
 
 /// The live values of one run take at most this percent of a log file, and headers and padding take
 /// less than the rest. A full disk may offer only one file, and an unfinished run frees none.
@@ -36,7 +37,7 @@ impl Candidate {
     }
 
     fn is_worth_cleaning(&self, slot_bytes: u64) -> bool {
-        self.live_bytes * 100 <= slot_bytes * LIVE_PERCENT_MAX
+        self.live_bytes * 100 < slot_bytes * LIVE_PERCENT_MAX
     }
 }
 
@@ -44,8 +45,7 @@ impl Candidate {
 /// `VICTIMS_MAX`, as long as their live bytes fit in one file. Candidates without live bytes are
 /// ignored, because checkpoints free them.
 ///
-/// Selects nothing if the candidates are at least `target_percent` live. Also selects nothing if
-/// the run would free at most a quarter of a file, because large values can waste that much.
+/// Selects nothing if the candidates are at least `target_percent` live.
 pub(crate) fn choose(
     mut candidates: Vec<Candidate>,
     slot_bytes: u64,
@@ -66,16 +66,7 @@ pub(crate) fn choose(
         bytes += candidate.live_bytes;
         is_first || bytes * 100 <= slot_bytes * RUN_PERCENT_MAX
     };
-    let victims: Vec<Candidate> =
-        candidates.iter().copied().take_while(fits).take(VICTIMS_MAX).collect();
-    let live: u64 = victims.iter().map(|victim| victim.live_bytes).sum();
-    // Compute the bytes that the run would free. They must exceed a quarter of a log file, because
-    // large values can leave a quarter of the destination file unused.
-    let gained = victims.len() as u64 * slot_bytes - live;
-    if gained * 4 <= slot_bytes {
-        return Vec::new();
-    }
-    victims.into_iter().map(|victim| victim.slot).collect()
+    candidates.into_iter().take_while(fits).take(VICTIMS_MAX).map(|victim| victim.slot).collect()
 }
 
 #[cfg(test)]
@@ -115,6 +106,13 @@ mod tests {
         assert_eq!(chosen(&[candidate(1, 750, 9)], 100), [] as [u32; 0]);
         assert_eq!(chosen(&[candidate(1, 749, 9)], 100), [1]);
         assert_eq!(chosen(&[candidate(1, 450, 9), candidate(2, 500, 9)], 100), [1, 2]);
+    }
+
+    /// Regression: an old, nearly full file had the best score and freed too little for a run, so a
+    /// full disk never collected its nearly empty files.
+    #[test]
+    fn old_slot_that_frees_too_little_does_not_block_the_others() {
+        assert_eq!(chosen(&[candidate(1, 790, 100_000), candidate(2, 300, 0)], 100), [2]);
     }
 
     #[test]
