@@ -110,7 +110,10 @@ pub enum OpenError {
     },
     /// A log file (slot) is missing. `META`, a higher-numbered log file or a checkpoint shows that
     /// the file once existed.
-    #[error("{dir}/seg/{slot:08x}.seg is missing; restore it or rebuild this node from its peers")]
+    #[error(
+        "{dir}/seg/{slot:08x}.seg is missing, and no {slot:08x}.del marks it as deleted; restore \
+         the file or rebuild this node from its peers"
+    )]
     SlotMissing {
         /// Path of the data directory.
         dir: String,

@@ -392,8 +392,10 @@ impl<'a> Recovery<'a> {
             };
             let Some(scanned) = scanned else {
                 self.lost_segment = Some(number);
-                self.is_lost_segment_returned =
-                    self.input.has_returned && !headers.contains_key(&number);
+                // A corrupt header may be that of the lost segment.
+                let may_exist = headers.contains_key(&number)
+                    || self.starts.values().any(|start| *start == Start::BadHeader);
+                self.is_lost_segment_returned = self.input.has_returned && !may_exist;
                 break;
             };
             segments.push_front(scanned);

@@ -1,7 +1,7 @@
 //! Tests that either checkpoint suffices once the log before the older one has been released.
 
 use engine::disk::simulated::{Fate, SimFaults, Unsynced};
-use engine::format::{checkpoint_path, slot_path};
+use engine::format::{checkpoint_path, slot_path, tombstone_path};
 use engine::fuzzing::{World, small_options};
 use engine::{CheckpointOrigin, OpenError, Options, Position, ValueBatch};
 
@@ -115,6 +115,19 @@ fn one_bad_read_does_not_drop_the_log_before_a_sole_checkpoint() {
         assert!(!matches!(log_start, Ok(1..)), "read {skip}");
         world.disk.clear_pending_faults();
     }
+}
+
+/// Regression: in a directory with a tombstone, a segment with a corrupt header counted as
+/// returned.
+#[test]
+fn corrupt_header_before_a_sole_checkpoint_is_reported_beside_a_tombstone() {
+    let mut world = with_three_segments();
+    world.checkpoint(Position { index: 7, term: 1 }, CheckpointOrigin::Local, 100).unwrap();
+    world.disk.kill();
+    let end = (0..100).find(|slot| world.disk.read_file(&slot_path(*slot)).is_none()).unwrap();
+    world.disk.write_file(&tombstone_path(end), &[]);
+    world.disk.flip_bit(&slot_path(0), 50 * 8);
+    assert_eq!(world.try_open().unwrap().report.lost_segment, Some(1));
 }
 
 #[test]
