@@ -121,6 +121,8 @@ class LimitedCluster(Cluster):
         """Replaces a member with an empty node that has the same ID."""
         self.kill(node)
         shutil.rmtree(self.data(node))
+        # The io_uring of a killed process keeps its files open for a moment.
+        wait_until("the volume is empty", lambda: shutil.disk_usage(self.data(node).parent).free >= self.limit.volume_bytes // 2)
         self.start(node, flags=["--join"])
         wait_until(f"node {node} is replaced", lambda: self._tries_to_replace(node), 90)
 

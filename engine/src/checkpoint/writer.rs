@@ -180,10 +180,10 @@ impl CheckpointWriter {
         }
     }
 
-    /// Extends the file to its announced size. A local checkpoint may turn out smaller, so on a
-    /// full disk it takes only the space that it writes. A peer's snapshot needs the full size.
+    /// Extends the file to its announced size. The checkpoint may turn out smaller, so on a full
+    /// disk it takes only the space that it writes.
     fn grow_to_announced(&mut self, from: u64, announced: u64, disk: &mut dyn Disk) {
-        self.fallback_bytes = Some(from).filter(|_| self.origin == CheckpointOrigin::Local);
+        self.fallback_bytes = Some(from);
         self.grow_to(announced, disk);
     }
 

@@ -41,6 +41,11 @@ impl Backoff {
         is_first
     }
 
+    /// Whether a series of failures has begun and not ended.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.delay_us > 0
+    }
+
     /// The number of consecutive failures, as of the last one.
     pub(crate) fn failures(&self) -> u32 {
         self.failures

@@ -172,7 +172,13 @@ impl SnapshotTransfer {
         self.history.abandon(cx.engine);
         let value_bytes_max = self.value_bytes_max;
         let (from, index) = (attempt.from, meta.last.index);
-        let receiver = self.receiver.get_or_insert_with(|| Receiver::new(meta, value_bytes_max));
+        let receiver = self.receiver.get_or_insert_with(|| {
+            let mut receiver = Receiver::new(meta, value_bytes_max);
+            if self.backoff.has_failed() {
+                receiver.stop_persisting();
+            }
+            receiver
+        });
         tracing::info!(%from, %index, there = receiver.offset(), "receiving a snapshot");
         receiver.attempt = Some(attempt);
         let state = cx.state.read();

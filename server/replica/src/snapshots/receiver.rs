@@ -18,12 +18,16 @@ use engine::{
 use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
 use state::{ReusableValues, Runs, State};
 
-use super::BATCHES_MAX;
-use super::CHUNK_BYTES;
 use super::resume::ResumeWriter;
+use super::{BATCHES_MAX, CHUNK_BYTES};
 use crate::checkpoint_body::{BodyReader, encode_head};
 use crate::checkpointer::{Encoder, Encoding};
 use crate::worker::Worker;
+
+/// A batch of values has this fraction (1/N) of the largest size, so that it leaves little of a log
+/// file unused. The values then take no more space than on the sender, whose disk may be full.
+const BATCH_DIVISOR: usize = 256;
+const BATCH_BYTES_MIN: usize = 4 << 10;
 
 /// The `bytes` at `offset` of a snapshot of `total` bytes.
 pub(crate) struct ReceivedChunk {
@@ -67,6 +71,11 @@ pub(crate) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
     (engine.space_level() == SpaceLevel::Full).then(|| "the disk is full".to_owned())
 }
 
+fn body_reader(value_bytes_max: usize) -> BodyReader {
+    let batch_bytes = (value_bytes_max / BATCH_DIVISOR).max(BATCH_BYTES_MIN);
+    BodyReader::of_peer(batch_bytes.min(value_bytes_max))
+}
+
 /// One attempt to receive a snapshot. It identifies the sending node, and the IDs that the receiver
 /// and the sender use for the transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,8 +94,8 @@ pub(crate) struct Receiver {
     total: Option<u64>,
     value_bytes_max: usize,
     body: BodyReader,
-    /// The engine's IDs of the value batches that are not durable yet.
-    batches: VecDeque<u64>,
+    /// The engine's IDs of the value batches that are not durable yet, and their sizes in bytes.
+    batches: VecDeque<(u64, usize)>,
     /// The revision up to which the sender may omit current values in this attempt.
     reuse_upto: u64,
     /// The index of the newest checkpoint when local values were first looked up.
@@ -107,7 +116,7 @@ impl Receiver {
             offset: 0,
             total: None,
             value_bytes_max,
-            body: BodyReader::of_peer(CHUNK_BYTES.min(value_bytes_max)),
+            body: body_reader(value_bytes_max),
             batches: VecDeque::new(),
             reuse_upto: 0,
             reuse_checkpoint: 0,
@@ -124,7 +133,7 @@ impl Receiver {
         engine: &mut Engine<D>,
         value_bytes_max: usize,
     ) -> Option<Receiver> {
-        let mut body = BodyReader::of_peer(CHUNK_BYTES.min(value_bytes_max));
+        let mut body = body_reader(value_bytes_max);
         body.resumes(true);
         let mut result = Ok(());
         let loaded = engine.load_parts(&mut |bytes| {
@@ -215,6 +224,12 @@ impl Receiver {
         self.resume.ended(is_durable);
     }
 
+    /// Makes the download write no further progress files, which leaves their space to the
+    /// snapshot.
+    pub(crate) fn stop_persisting(&mut self) {
+        self.resume.stop();
+    }
+
     /// Persists the download's progress, for a restart.
     pub(crate) fn persist_progress<D: Disk>(&mut self, engine: &mut Engine<D>) {
         if !self.can_wait() {
@@ -261,10 +276,11 @@ impl Receiver {
             self.phase = Phase::Placing;
         }
         while let Some(batch) = self.body.take_batch() {
-            if batch.len() > self.value_bytes_max {
+            let bytes = batch.len();
+            if bytes > self.value_bytes_max {
                 return Progress::Failed("a value is too large for this node's log".to_owned());
             }
-            self.batches.push_back(engine.append_values(batch));
+            self.batches.push_back((engine.append_values(batch), bytes));
         }
         self.advance(engine, worker)
     }
@@ -272,7 +288,7 @@ impl Receiver {
     /// Records that a batch of received values is durable at `location`. Batches from an earlier
     /// download are ignored.
     pub(crate) fn placed(&mut self, id: u64, location: Location) {
-        if self.batches.front() == Some(&id) {
+        if self.batches.front().is_some_and(|(first, _)| *first == id) {
             self.batches.pop_front();
             self.body.placed(location);
         }
@@ -319,7 +335,10 @@ impl Receiver {
     /// Whether the disk keeps up with the received values, the records behind them, and the
     /// progress files.
     fn may_pull(&self) -> bool {
-        self.batches.len() <= BATCHES_MAX && !self.body.is_backlogged() && !self.resume.is_lagging()
+        let bytes: usize = self.batches.iter().map(|(_, bytes)| bytes).sum();
+        bytes <= BATCHES_MAX * CHUNK_BYTES.min(self.value_bytes_max)
+            && !self.body.is_backlogged()
+            && !self.resume.is_lagging()
     }
 
     fn restore(&mut self) -> Result<State, String> {
@@ -443,15 +462,15 @@ mod tests {
         let mut body = Vec::new();
         encode_head(&meta, &mut body);
         body.extend(snapshot(&sender));
-        let mut receiver = Receiver::new(meta, 4_096);
+        let mut receiver = Receiver::new(meta, 256);
         receiver.attempt = Some(Attempt { id: InstallId(1), from: NodeId(2), send: SendId(1) });
         let paused_after = body.chunks(1_000).position(|bytes| {
             let (offset, total) = (receiver.offset(), body.len() as u64);
             let chunk = ReceivedChunk { offset, total, bytes: Bytes::copy_from_slice(bytes) };
             receiver.chunk(&mut node.engine, &node.worker, chunk) == Progress::Wait
         });
-        assert!(paused_after < Some(20), "after {paused_after:?} chunks");
-        receiver.placed(receiver.batches[0], Location::new(1, 4096));
+        assert!(paused_after.is_some_and(|count| count < 20), "after {paused_after:?} chunks");
+        receiver.placed(receiver.batches[0].0, Location::new(1, 4096));
         let offset = receiver.offset();
         assert_eq!(receiver.advance(&mut node.engine, &node.worker), Progress::Pull(offset));
     }
@@ -490,8 +509,8 @@ mod tests {
             aborted.abort(&mut node.engine);
             let mut receiver = download(&mut node);
             let mut completions: Vec<(u64, u32)> =
-                receiver.batches.iter().copied().zip(1..).collect();
-            for &id in &aborted.batches {
+                receiver.batches.iter().map(|(id, _)| *id).zip(1..).collect();
+            for &(id, _) in &aborted.batches {
                 completions.insert(completed, (id, 9));
             }
             for (id, slot) in completions {

@@ -2,7 +2,8 @@
 //!
 //! The progress files, which the engine calls parts, hold keys and value locations. The values
 //! themselves are written only once, when they arrive. Progress files are only an optimization: if
-//! writing one fails, the download continues without any more of them.
+//! writing one fails, the download continues without any more of them. A download that follows a
+//! lack of space writes none.
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position};
@@ -81,6 +82,11 @@ impl ResumeWriter {
         if matches!(self.phase, Phase::Ending | Phase::Writing(..)) {
             self.phase = if is_durable { Phase::Waiting } else { Phase::Off };
         }
+    }
+
+    /// Begins no further file. Requires: no file is being written.
+    pub(super) fn stop(&mut self) {
+        self.phase = Phase::Off;
     }
 
     /// Whether the download's progress is still being persisted. Returns `false` once writing a

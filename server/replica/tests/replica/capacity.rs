@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use engine::format::FORMAT_VERSION;
 use protocol::{Certainty, ErrorCode, Operation};
-use replica::Answer;
+use replica::{Answer, ReplicaError};
 use state::{CAPACITY_LEVEL, Command, encode_operations};
 
 use crate::cluster::Cluster;
@@ -29,25 +29,43 @@ fn random_key(number: u64) -> Bytes {
     [b'r'].into_iter().chain((0..25).flat_map(&mut next)).collect()
 }
 
-/// Puts batches of 200 keys until the disks are full. Returns the number of keys. A leader that is
-/// full before its followers hands over.
-fn fill_with_random_keys(cluster: &mut Cluster) -> u64 {
-    let mut count = 0;
+/// Advances by a second, and restarts any node that discards its data, as its process does.
+fn pause(cluster: &mut Cluster) {
+    cluster.advance_seconds(1);
+    for id in 1..=3 {
+        if cluster.node(id).is_stopped() {
+            assert!(matches!(cluster.node(id).ended(), Err(ReplicaError::Discarding)));
+            cluster.restart(id);
+        }
+    }
+}
+
+/// Writes batches until the cluster has refused them for 20 s, and returns the number of keys. A
+/// refusal can be temporary, because a leader keeps a checkpoint while a follower installs it.
+fn fill_with(cluster: &mut Cluster, batch_size: u64, put: impl Fn(u64) -> Operation) -> u64 {
+    let (mut count, mut refused_seconds) = (0, 0);
     for _ in 0..10_000 {
         let leader = cluster.leader();
-        let put = |number| Operation::put(random_key(number), "");
-        let operations = encode_operations(&(count..count + 200).map(put).collect::<Vec<_>>());
-        let Answer::Error(error) = cluster.execute(leader, &Command::Transaction { operations })
-        else {
-            count += 200;
+        let puts: Vec<_> = (count..count + batch_size).map(&put).collect();
+        let command = Command::Transaction { operations: encode_operations(&puts) };
+        let Answer::Error(error) = cluster.execute(leader, &command) else {
+            (count, refused_seconds) = (count + batch_size, 0);
             continue;
         };
-        if error.code == ErrorCode::ResourceExhausted {
-            return count;
-        }
         assert_eq!(error.certainty, Certainty::NotDone, "{error}");
+        if error.code == ErrorCode::ResourceExhausted {
+            if refused_seconds == 20 {
+                return count;
+            }
+            pause(cluster);
+            refused_seconds += 1;
+        }
     }
     panic!("neither accepted nor refused: {count} keys, {:?}", cluster.node(1).engine().status());
+}
+
+fn fill_with_random_keys(cluster: &mut Cluster) -> u64 {
+    fill_with(cluster, 200, |number| Operation::put(random_key(number), ""))
 }
 
 fn delete_all(cluster: &mut Cluster, leader: u64) {
@@ -68,7 +86,6 @@ fn compact_all(cluster: &mut Cluster, leader: u64) {
 /// Regression: the log files of deleted values could not enlarge the checkpoint reserve, so a node
 /// that had been full rejected small keys while almost empty.
 #[test]
-#[ignore = "misses its target: the drained cluster accepts 80% of a new one's keys, not 90%"]
 fn space_of_large_values_serves_small_keys() {
     // A partly dead log file must be less than a tenth of the data.
     let expected = fill_with_random_keys(&mut with_disks(24).0);
@@ -86,6 +103,26 @@ fn space_of_large_values_serves_small_keys() {
     cluster.advance_seconds(5);
     let leader = cluster.leader();
     assert!(fill(&mut cluster, leader, 0) * 10 >= count * 9);
+}
+
+/// Regression: the batches of a snapshot left a quarter of each log file unused, and its progress
+/// files and its checkpoint each took the space that the sender reserves once. The node then failed
+/// to install the snapshot, forever.
+#[test]
+fn snapshot_of_a_full_cluster_fits_on_an_empty_disk_of_the_same_size() {
+    for (batch_size, value_bytes) in [(40, 1_000), (1_000, 8)] {
+        let (mut cluster, leader) = with_disks(24);
+        let follower = leader % 3 + 1;
+        cluster.isolate(follower);
+        let put = |number| Operation::put(format!("key/{number:012}"), vec![7; value_bytes]);
+        let count = fill_with(&mut cluster, batch_size, put);
+        cluster.reconnect(follower);
+        let has_caught_up = (0..20).any(|_| {
+            pause(&mut cluster);
+            cluster.read(follower, state::State::keys) as u64 == count
+        });
+        assert!(has_caught_up, "{value_bytes}: {:?}", cluster.node(follower).engine().status());
+    }
 }
 
 /// Regression: no timer started the checkpoints that free log files, and no file was ever deleted.

@@ -19,7 +19,7 @@ use crate::snapshot::records::{Framing, Kind, Problem};
 use crate::value::ValueRef;
 
 /// The queue is backlogged once its records take as much memory as this many full batches.
-const BACKLOG_BATCHES: usize = 4;
+const BACKLOG_BATCHES: usize = 64;
 
 pub(super) struct ValueBatcher {
     batch_bytes_max: usize,
