@@ -22,8 +22,8 @@ use state::{ApplyBudget, CAPACITY_LEVEL, CREDENTIAL_LEVEL, Command, Retention, S
 use self::feed_limits::FeedLimits;
 pub(crate) use self::feed_limits::feed_figures;
 use self::losses::Losses;
-pub(crate) use self::purge_limiter::MemoryShortage;
 use self::purge_limiter::PurgeLimiter;
+pub(crate) use self::purge_limiter::{MemoryShortage, PurgeMemory};
 pub use self::retention::HistoryLimits;
 use self::retention::{Announcer, ClusterRetention};
 use self::revision_pins::RevisionPins;
@@ -127,6 +127,11 @@ impl Compactor {
     /// When [`Compactor::reclaim`] next has work, if deleted keys or compacted changes remain.
     pub(crate) fn next_due(&self) -> Option<Micros> {
         self.next_reclaim
+    }
+
+    /// Returns the memory of the purge, unless there is none or it waits for a compaction.
+    pub(crate) fn running_purge(&self) -> Option<PurgeMemory> {
+        self.next_reclaim.and(self.purge_limiter.memory())
     }
 
     /// Records a member's [`Forward::FeedFits`].

@@ -6,6 +6,7 @@
 //! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
 //! | The state exceeds its maximum | The leader compacts history |
 //! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
+//! | New keys need the memory that a purge is freeing | Applying waits for the end of the purge |
 //! | The state without its history exceeds it | The leader rejects [growth](crate::quotas) |
 //! | An incoming snapshot and the state together exceed it | The node asks to discard its state |
 //! | Writes copy too much during a checkpoint | Its rate limit is lifted; then applying slows |
@@ -22,6 +23,7 @@ use raft::Micros;
 use state::{MemoryUsage, State};
 
 use crate::checkpointer::Checkpointer;
+use crate::compactor::PurgeMemory;
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
 use crate::timing::POLL_INTERVAL_US;
@@ -146,9 +148,9 @@ impl MemoryBudget {
             return;
         }
         self.next_check = cx.now.plus(POLL_INTERVAL_US);
-        self.set_state(state.memory_bytes());
         self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();
         self.measured_unpurged = state.unpurged();
+        self.set_state(state.memory_bytes());
         if !is_replaying || self.cache_bytes > self.cache_bytes_max() {
             cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
         }
@@ -197,6 +199,16 @@ impl MemoryBudget {
     #[inline]
     pub(crate) fn is_outrun(&self, state: &State) -> bool {
         self.copied_bytes_max.is_some_and(|max| state.copied_bytes() > max)
+    }
+
+    /// Whether the next entry must wait for the end of `purge`, because the keys that were added
+    /// since it began have taken the memory that was free then.
+    pub(crate) fn awaits_purge(&self, state: &State, purge: PurgeMemory) -> bool {
+        let usage = state.memory_bytes();
+        let bytes_max = purge.initial_bytes.max(self.limits.state_bytes_max());
+        state.unpurged() > 0
+            && self.is_enforced(state.unpurged())
+            && usage.keys + usage.other + purge.freed_bytes > bytes_max + self.headroom_bytes()
     }
 
     /// Whether a snapshot of `incoming_bytes` does not fit beside a state of `own_bytes`. A state
@@ -281,7 +293,12 @@ impl MemoryBudget {
         let (bytes, bytes_max) = (state.keys + state.other, self.limits.state_bytes_max());
         // Accept data again only somewhat below the maximum, so that the condition does not flap.
         let threshold = if self.is_full { bytes_max - bytes_max / 64 } else { bytes_max };
-        let is_full = bytes > threshold && (self.is_enforced(0) || self.is_full);
+        let is_full = if self.is_full {
+            // New data would have to wait for the purge, and would delay the locks behind it.
+            bytes > threshold || self.measured_unpurged > 0
+        } else {
+            bytes > threshold && self.is_enforced(0)
+        };
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => tracing::warn!(
                 bytes,

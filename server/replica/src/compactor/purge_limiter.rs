@@ -52,12 +52,26 @@ pub(super) struct PurgeLimiter {
     recorded_changes: Option<u64>,
     /// Since when the unfreed changes have been at their limit, under a known leader.
     paused_since: Option<Micros>,
+    memory: Option<PurgeMemory>,
+}
+
+/// The memory of a running purge. It frees keys all over the allocator's pages, so keys of another
+/// size can reuse that memory only when it ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PurgeMemory {
+    /// The size of the state without its history when the purge began.
+    pub(crate) initial_bytes: u64,
+    pub(crate) freed_bytes: u64,
 }
 
 impl PurgeLimiter {
     /// Lifts the limit until the current purge ends.
     pub(super) fn lift(&mut self) {
         self.is_awaited = true;
+    }
+
+    pub(super) fn memory(&self) -> Option<PurgeMemory> {
+        self.memory
     }
 
     /// Runs one step of the purge. Without the limit, the step also purges as many keys as clients
@@ -81,7 +95,11 @@ impl PurgeLimiter {
             None => since(self.stored_keys, stored_keys(state)),
         };
         let room = self.room(state, keys_max, shortage, now);
+        let before = state.memory_bytes();
         state.purge((keys_max + added.min(ADDED_KEYS_MAX)).min(room));
+        let initial = PurgeMemory { initial_bytes: before.keys + before.other, freed_bytes: 0 };
+        self.memory.get_or_insert(initial).freed_bytes +=
+            before.keys.saturating_sub(state.memory_bytes().keys);
         self.stored_keys = Some(stored_keys(state));
         self.recorded_changes = Some(state.recorded_changes());
     }

@@ -28,10 +28,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// Applies queued committed entries. Stops early in four cases:
+    /// Applies queued committed entries. Stops early in these cases:
     ///
     /// - The work budget of this event-loop turn is spent.
     /// - Too many changes wait for their runs, or writes have copied too much during a checkpoint.
+    /// - New keys need the memory that the purge of a large delete is freeing.
     /// - The next entry has no disk location yet.
     /// - The next entry compares against a stored value that is still being read.
     pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
@@ -48,7 +49,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 if index != self.applier.index().next() {
                     continue;
                 }
-                if self.run_writer.is_outrun(&state) || self.memory.is_outrun(&state) {
+                let purge = self.compactor.running_purge();
+                let is_freeing = purge.is_some_and(|it| self.memory.awaits_purge(&state, it));
+                if is_freeing {
+                    self.applier.end_turn();
+                }
+                if is_freeing || self.run_writer.is_outrun(&state) || self.memory.is_outrun(&state)
+                {
                     // A compaction must not wait behind all the writes of a lone client.
                     self.scheduler.enforce_window(self.now);
                     break;

@@ -73,6 +73,37 @@ fn delete_of_all_keys_of_a_full_cluster_is_purged_only_as_fast_as_it_is_freed() 
     cluster.assert_converges();
 }
 
+/// Regression: a follower that caught up applied the writes after a large delete while it still
+/// purged the deleted keys. The new keys could not reuse their memory, and the kernel killed it.
+#[test]
+fn follower_frees_deleted_keys_before_it_applies_the_writes_that_reuse_their_memory() {
+    let limits = MemoryLimits::strict(1 << 20);
+    let (mut cluster, leader) = Cluster::led_with(|settings| {
+        (settings.memory, settings.tuning.turn_keys) = (limits, 64);
+    });
+    cluster.await_state(leader, |state| state.level() >= HISTORY_LEVEL);
+    for first in (0..).step_by(100) {
+        if matches!(cluster.execute(leader, &put_all(first..first + 100)), Answer::Error(_)) {
+            break;
+        }
+    }
+    let follower = leader % 3 + 1;
+    cluster.await_state(follower, |state| state.retained().unwrap().changes == 0);
+    cluster.isolate(follower);
+    cluster.propose_freeing(leader, &Command::DeleteRange { start: "key/".into(), end: None });
+    cluster.await_state(leader, |state| state.keys() == 0 && state.unpurged() == 0);
+    cluster.advance_seconds(2);
+    (0..400).for_each(|number| assert!(put(&mut cluster, leader, number)));
+
+    cluster.reconnect(follower);
+    cluster.await_state(follower, |state| {
+        // The headroom holds 30 of these keys, and one turn applies up to 64.
+        let is_purging = state.unpurged() > 0;
+        assert!(!is_purging || state.keys() < 120, "{} keys during the purge", state.keys());
+        state.keys() == 400 && !is_purging
+    });
+}
+
 /// The state may use 2 MiB, and the copies of a checkpoint another 512 KiB.
 const COPY_LIMITS: MemoryLimits = MemoryLimits::strict(4 << 20);
 
