@@ -94,9 +94,9 @@ impl<D: Disk> Engine<D> {
         self.relief_bytes >= self.meta.slot_bytes
     }
 
-    /// Whether there is space for more data. With [expected relief](Engine::expect_relief), data may
-    /// also take free slots on a full disk. It never takes the reserves for a full disk and for the
-    /// next checkpoint, because the relief depends on them.
+    /// Whether there is space for more data. With [expected relief](Engine::expect_relief), data
+    /// may also take free slots on a full disk. It never takes the reserves for a full disk and for
+    /// the next checkpoint, because the relief depends on them.
     pub fn has_space_to_grow(&self) -> bool {
         let has_reserves =
             !self.spare.is_starved() && self.slots.ready_count() > self.slots.reserve();
@@ -126,12 +126,10 @@ impl<D: Disk> Engine<D> {
         self.spare.bytes().max(self.spare_bytes_needed()).saturating_sub(next)
     }
 
-    /// Returns how many bytes two checkpoints of the expected size would free on a disk that is low,
-    /// by replacing larger ones. Less than a slot counts as nothing.
+    /// Returns how many bytes two checkpoints of the expected size would free, by replacing larger
+    /// ones.
     pub fn oversize_bytes(&self) -> u64 {
-        let bytes = self.forecast.oversize_bytes(self.retained.infos());
-        let is_low = self.space_level() != SpaceLevel::Plenty;
-        if is_low && bytes >= self.meta.slot_bytes { bytes } else { 0 }
+        self.forecast.oversize_bytes(self.retained.infos())
     }
 
     /// Whether the log has no room for further entries beside its reserve for a full disk.
@@ -147,8 +145,8 @@ impl<D: Disk> Engine<D> {
         self.log.ensure_open_segment();
     }
 
-    /// Opens the next segment if the open one is in its last quarter, so that its slot can be freed.
-    /// Returns whether it has submitted a write.
+    /// Opens the next segment if the open one is in its last quarter, so that its slot can be
+    /// freed. Returns whether it has submitted a write.
     pub(crate) fn leave_full_segment(&mut self, now_us: u64) -> bool {
         let is_at_end = self.gauge.is_in_raft_reserve(self.log.open_bytes_left());
         let slot = self.slots.ready_for(Purpose::Entries).filter(|_| is_at_end);

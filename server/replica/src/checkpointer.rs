@@ -7,17 +7,17 @@
 //! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`]. Members take such
 //! checkpoints in turn; see [`Rotation`].
 //!
-//! The engine reserves space only for the current state. If checkpoints fail for lack of space, each
-//! attempt gives up more than the one before:
+//! The engine reserves space only for the current state. If checkpoints fail for lack of space,
+//! each attempt gives up more than the one before:
 //!
 //! | Failures | Before the next attempt |
 //! |---|---|
 //! | 1 | The engine returns its free log files |
-//! | 2 | The checkpoint omits the changes that no run holds |
+//! | 2 | The checkpoint omits the changes that no run holds, as any large one on a low disk does |
 //! | 3 | The older checkpoint is deleted, with the log that only it needs |
 
 use engine::disk::Disk;
-use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
+use engine::{CheckpointInfo, CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
 use raft::{LogId, Membership, Micros, NodeId, SnapshotMeta};
 use state::{DeferredDrop, State};
 
@@ -115,6 +115,9 @@ pub(crate) struct Checkpointer {
     omits_history: bool,
     /// Whether the newest checkpoint has omitted them.
     lacks_history: bool,
+    /// The index of each recent checkpoint that has much history, and the percentage of its size
+    /// that the history takes.
+    history_shares: Vec<(u64, u64)>,
     /// Obsolete in-memory trees, left by replaced states and large deletes.
     /// They are freed in steps, so that a large drop does not stall the event loop.
     deferred: Vec<DeferredDrop>,
@@ -137,6 +140,7 @@ impl Checkpointer {
             space_failures: 0,
             omits_history: false,
             lacks_history: false,
+            history_shares: Vec::new(),
             deferred: Vec::new(),
         }
     }
@@ -257,7 +261,17 @@ impl Checkpointer {
             state.trim(u64::MAX);
             state.count_copies(true);
             let view = state.view();
-            self.omits_history = self.must_omit_history(cx.engine, &state, view.bytes_max());
+            let history_bytes = view.bytes_max().saturating_sub(state.smallest_view_bytes());
+            let is_large = history_bytes >= cx.engine.meta().slot_bytes / 4;
+            // On a low disk, history in checkpoints gives way to new data, as runs do.
+            let is_low = cx.engine.space_level() != SpaceLevel::Plenty;
+            self.omits_history = self.space_failures >= 2 || is_large && is_low;
+            let kept = cx.engine.checkpoints();
+            self.history_shares.retain(|(index, _)| kept.iter().any(|it| it.at.index == *index));
+            if is_large && !self.omits_history {
+                let percent = history_bytes * 100 / view.bytes_max();
+                self.history_shares.push((meta.last.index.0, percent));
+            }
             if self.omits_history { state.view_without_history() } else { view }
         };
         let (bytes, period_bytes) = (view.bytes_max(), self.period_bytes(cx.engine));
@@ -309,8 +323,8 @@ impl Checkpointer {
         }
     }
 
-    /// Opens the checkpoint file once the log is durable up to the checkpoint's index, and the space
-    /// for the file is reserved.
+    /// Opens the checkpoint file once the log is durable up to the checkpoint's index, and the
+    /// space for the file is reserved.
     fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
         self.phase = match std::mem::take(&mut self.phase) {
             Phase::Viewing(at, slots, bytes, encoder)
@@ -345,21 +359,28 @@ impl Checkpointer {
     /// Records that the checkpoint is durable.
     pub(crate) fn done(&mut self) {
         self.phase = Phase::Idle;
+        if self.omits_history && !self.lacks_history {
+            tracing::warn!(
+                "the disk is full, so checkpoints omit recent history; after a restart, this node \
+                 must fetch that history from its peers"
+            );
+        }
         (self.lacks_history, self.space_failures) = (self.omits_history, 0);
     }
 
-    /// Whether the newest checkpoint has omitted changes for lack of space.
-    pub(crate) fn lacks_history(&self) -> bool {
-        self.lacks_history
-    }
-
-    /// Whether a checkpoint of `state`, which would take up to `bytes_max` with its history, must do
-    /// without that. On a low disk, history in checkpoints gives way to new data, as runs do.
-    fn must_omit_history(&self, engine: &Engine<impl Disk>, state: &State, bytes_max: u64) -> bool {
-        let is_low = engine.space_level() != SpaceLevel::Plenty;
-        let is_in_the_way = is_low && (self.lacks_history || engine.oversize_bytes() > 0);
-        let is_large = || bytes_max >= state.smallest_view_bytes() + engine.meta().slot_bytes / 4;
-        self.space_failures >= 2 || is_in_the_way && is_large()
+    /// Estimates how many bytes two more checkpoints would free on a disk that is low, by replacing
+    /// checkpoints of a larger state or with more history.
+    pub(crate) fn oversize_bytes(&self, engine: &Engine<impl Disk>) -> u64 {
+        if engine.space_level() == SpaceLevel::Plenty {
+            return 0;
+        }
+        let history_bytes = |info: &CheckpointInfo| {
+            let share = self.history_shares.iter().find(|(index, _)| *index == info.at.index);
+            share.map_or(0, |(_, percent)| info.body_bytes * percent / 100)
+        };
+        let history_bytes = engine.checkpoints().iter().take(2).map(history_bytes).sum();
+        let bytes = engine.oversize_bytes().max(history_bytes);
+        if bytes >= engine.meta().slot_bytes { bytes } else { 0 }
     }
 
     /// Records that the checkpoint has found the disk full; see the module's table.

@@ -95,17 +95,20 @@ impl DiskMonitor {
             cx.engine.allow_returning_slots();
         }
         let is_short = cx.engine.is_short_of_slots();
-        if self.expect_checkpoint(cx) || is_short {
-            self.would_free = would_free(cx, applied);
+        let is_estimated = self.expect_checkpoint(cx);
+        let oversize_bytes = checkpointer.oversize_bytes(cx.engine);
+        if is_estimated || is_short {
+            self.would_free = would_free(cx, applied, oversize_bytes);
         }
         // Only a leader without a successor compacts the window for its own space.
         let compacts = cx.raft.is_leader_ready() && !has_successor(cx.raft);
-        cx.engine.expect_relief(if is_short { relief_bytes(cx, compacts) } else { 0 });
+        let relief = if is_short { relief_bytes(cx, compacts) + oversize_bytes } else { 0 };
+        cx.engine.expect_relief(relief);
         let is_moved = applied.0 > newest_checkpoint(cx.engine);
         let is_urgent = self.would_free || cx.engine.space_level() == SpaceLevel::Full;
         checkpointer.set_needs_space(is_moved && is_urgent);
         let needs_entry = self.would_free && !is_moved;
-        cx.raft.set_credit(credit_bytes(cx, needs_entry));
+        cx.raft.set_credit(credit_bytes(cx, needs_entry, oversize_bytes));
         if needs_entry && cx.is_running() && cx.now >= self.next_request {
             self.next_request = cx.now.plus(PROPOSAL_RETRY_US);
             request_entry(cx);
@@ -204,8 +207,9 @@ pub(crate) fn cluster_space_level(raft: &Raft, engine: &Engine<impl Disk>) -> Sp
     }
 }
 
-/// Returns the error for a command if there is no space for `bytes` more bytes of log. `check_growth`
-/// receives the result of [`refuses_growth`], and rejects a command that would grow a full state.
+/// Returns the error for a command if there is no space for `bytes` more bytes of log.
+/// `check_growth` receives the result of [`refuses_growth`], and rejects a command that would grow
+/// a full state.
 pub(crate) fn space_rejection(
     cx: &Context<'_, impl Disk, impl Outbox>,
     bytes: u64,
@@ -250,7 +254,7 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
     }
 }
 
-/// Returns at least how many bytes this node can free without deleting current data.
+/// Returns at least how many bytes of log files this node can free without deleting current data.
 /// `compacts` says whether the leader would compact the window for that.
 fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>, compacts: bool) -> u64 {
     let (state, slot_bytes) = (cx.state.read(), cx.engine.meta().slot_bytes);
@@ -263,13 +267,17 @@ fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>, compacts: bool) -> u64
     };
     // Garbage collection gains at least a third of a file that is at most two thirds live.
     let dead = with_live_max(0);
-    dead + (with_live_max(slot_bytes / 3 * 2) - dead) / 3 + cx.engine.oversize_bytes()
+    dead + (with_live_max(slot_bytes / 3 * 2) - dead) / 3
 }
 
 /// Whether it is worth taking checkpoints early. The engine must want the space, and two
 /// checkpoints must be able to free at least one log file. Unless the disk is short of space, they
 /// must also free at least as many bytes as they write.
-fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bool {
+fn would_free(
+    cx: &Context<'_, impl Disk, impl Outbox>,
+    applied: LogIndex,
+    oversize_bytes: u64,
+) -> bool {
     if !cx.engine.wants_space() {
         return false;
     }
@@ -280,7 +288,7 @@ fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bo
     };
     let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes)
         + cx.engine.excess_reserve_bytes()
-        + cx.engine.oversize_bytes();
+        + oversize_bytes;
     let newest = cx.engine.checkpoints().first().map_or(0, |info| info.body_bytes);
     let is_worth_it = || bytes >= newest.min(state.smallest_view_bytes()).saturating_mul(2);
     bytes >= slot_bytes && (cx.engine.is_short_of_slots() || is_worth_it())
@@ -302,10 +310,15 @@ pub(crate) fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
 }
 
 /// The replication credit: how many entry bytes this node allows its leader to send.
-fn credit_bytes(cx: &Context<'_, impl Disk, impl Outbox>, needs_entry: bool) -> u32 {
+fn credit_bytes(
+    cx: &Context<'_, impl Disk, impl Outbox>,
+    needs_entry: bool,
+    oversize_bytes: u64,
+) -> u32 {
     let engine = &*cx.engine;
     // The leaders of earlier releases would take the credit for plenty of space.
     let can_wait = || cx.state.read().level() >= CAPACITY_LEVEL;
+    let can_free = || relief_bytes(cx, true) + oversize_bytes >= engine.meta().slot_bytes;
     match engine.space_level() {
         _ if engine.health().is_missing_files => 0,
         SpaceLevel::Plenty | SpaceLevel::Low
@@ -317,9 +330,7 @@ fn credit_bytes(cx: &Context<'_, impl Disk, impl Outbox>, needs_entry: bool) -> 
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
         }
-        SpaceLevel::Low if can_wait() && relief_bytes(cx, true) >= engine.meta().slot_bytes => {
-            CREDIT_WAIT_BYTES
-        }
+        SpaceLevel::Low if can_wait() && can_free() => CREDIT_WAIT_BYTES,
         SpaceLevel::Low => CREDIT_LOW_BYTES,
         SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,
         SpaceLevel::Full => 0,

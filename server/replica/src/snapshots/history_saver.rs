@@ -1,7 +1,8 @@
 //! Makes fetched history durable. The log does not have it, so only a checkpoint can.
 //!
 //! A checkpoint needs an entry that the previous one does not cover. In an idle cluster, the node
-//! therefore asks for an entry without effect.
+//! therefore asks for an entry without effect. A checkpoint that omits history for lack of space
+//! ends the wait too, because a repetition would omit it again.
 
 use engine::disk::Disk;
 use raft::Micros;
@@ -65,7 +66,7 @@ impl HistorySaver {
             HistorySaver::Ended { applied, ask_at } => {
                 let newest = newest_checkpoint(cx.engine);
                 let has_entry = cx.state.read().applied_index() > newest.max(*applied);
-                if newest > *applied && !checkpointer.lacks_history() {
+                if newest > *applied {
                     *self = HistorySaver::Saved;
                 } else if has_entry {
                     checkpointer.expedite();
