@@ -60,8 +60,8 @@ impl Forecast {
         self.bound_of_newest = (!info.installed).then_some(self.bound_of_running);
     }
 
-    /// Returns the file size that the next checkpoint may need, given the `kept` ones, newest first.
-    /// Without a bound, that is the size of the newest.
+    /// Returns the file size that the next checkpoint may need, given the `kept` ones, newest
+    /// first. Without a bound, that is the size of the newest.
     pub(crate) fn next_bytes(&self, kept: &[CheckpointInfo]) -> u64 {
         file_bytes(match kept.first() {
             Some(newest) if self.bound == 0 => newest.stored_bytes(),
@@ -256,7 +256,7 @@ impl Spare {
 
     /// Whether new slot files may be created without taking disk space from the next checkpoint.
     pub(crate) fn allows_new_slots(&self) -> bool {
-        !self.is_low_for_overwrites && !self.is_too_small() && !self.is_exposed()
+        !self.is_starved() && !self.is_too_small() && !self.is_exposed()
             || mutant::is(Mutant::SlotsBeforeSpare)
     }
 
@@ -371,6 +371,17 @@ mod tests {
         assert_eq!(is_low(FREE_BYTES_MIN - 1), (true, true));
         assert_eq!(is_low(2 * FREE_BYTES_MIN - 1), (true, true));
         assert_eq!(is_low(2 * FREE_BYTES_MIN), (false, false));
+    }
+
+    /// Regression: during each checkpoint on a full disk, the engine created and returned a log
+    /// file a hundred times per second.
+    #[test]
+    fn no_slot_is_created_while_a_file_that_was_too_small_is_lent() {
+        let mut spare = Spare::new(Some(SpareFile { file: FileId(1), bytes: 0 }));
+        spare.set_needed_bytes(1 << 20);
+        spare.failure = Some((Lack::Needed, RETRY_US));
+        assert!(spare.take().is_some());
+        assert!(spare.is_starved() && !spare.allows_new_slots());
     }
 
     #[test]
