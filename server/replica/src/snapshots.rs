@@ -392,11 +392,12 @@ impl SnapshotTransfer {
 
     /// Permits `peer` to discard its data if the cluster can do without it.
     pub(crate) fn handle_discard_request(
-        &self,
+        &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         peer: NodeId,
         link: Link,
     ) {
+        self.feed.end_backoff();
         // If this node has no space for the peer's runs, waiting for another copy would never end.
         let has_window = self.history.is_saved() && cx.state.read().missing_history().is_none();
         if has_window && !self.feed.may_fetch(cx) || self.check_other_copy(cx, peer).is_ok() {

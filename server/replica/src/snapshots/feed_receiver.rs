@@ -228,6 +228,11 @@ impl FeedReceiver {
         !self.exhausted.is_empty() && raft.membership().members().iter().all(has_nothing)
     }
 
+    /// Lets this node fetch runs as soon as it has space, because a peer is about to discard them.
+    pub(super) fn end_backoff(&mut self) {
+        self.fetch_at = Micros(0);
+    }
+
     /// Whether this node has had space for further runs for long enough to fetch them.
     pub(super) fn may_fetch(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
         cx.now >= self.fetch_at && has_space_for_history(cx.engine)
