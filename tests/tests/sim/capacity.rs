@@ -14,12 +14,18 @@ fn run_cycles(seed: u64, resource: Resource) -> Summary {
     summary
 }
 
-/// Regression test: a node never deleted a log file, so the checkpoints of a node that had been full
-/// of large values had no space for many keys.
+/// Regression test: a node never deleted a log file, so the checkpoints of a node that had been
+/// full of large values had no space for many keys.
 #[test]
 fn disk_that_was_full_has_space_for_data_of_any_shape() {
     let summary = run_cycles(0, Resource::Disk);
     assert!(summary.number("log files returned") > 0, "{summary}");
+}
+
+/// Regression test: writes waited forever for a garbage collection that never began.
+#[test]
+fn disk_that_was_full_of_long_keys_has_space_for_data_of_any_shape() {
+    run_cycles(1, Resource::Disk);
 }
 
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that

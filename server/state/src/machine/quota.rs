@@ -220,7 +220,7 @@ impl Pass<'_> {
             return false;
         }
         if let Some((key, Some(value))) = decoded.command.change() {
-            self.write(key, Holder::Nobody, |_| Amount::one(key.len() + value.len()), charges);
+            self.write(key, Holder::None, |_| Amount::one(key.len() + value.len()), charges);
         } else if let CommandRef::Transaction { .. } = decoded.command {
             return self.branch(decoded.operations(), charges).is_continue()
                 && self.earlier.as_ref().is_some_and(|earlier| !earlier.is_empty());
@@ -282,7 +282,7 @@ impl Pass<'_> {
                     if value.is_none() && self.scope == Scope::Quotas {
                         continue;
                     }
-                    let holder = lease.filter(|id| *id != 0).map_or(Holder::Nobody, Holder::Lease);
+                    let holder = lease.filter(|id| *id != 0).map_or(Holder::None, Holder::Lease);
                     let new = |old| value.map_or(old, |it| Amount::one(key.len() + it.len()));
                     self.write(key, holder, new, charges);
                 }
@@ -297,13 +297,13 @@ impl Pass<'_> {
                 Operation::Append { key, value, .. } => {
                     let [first, last] = [0, u64::MAX].map(|it| sequential_key(prefix_of(key), it));
                     let size = Amount::one(key.len() + value.len());
-                    self.create([&first, &last], Holder::Nobody, size, charges);
+                    self.create([&first, &last], Holder::None, size, charges);
                 }
                 // A full quota must stop neither fencing nor counting, so more digits are no growth.
                 Operation::Add { key, .. } | Operation::Advance { key, .. } => {
                     let new = Amount::one(key.len() + NUMBER_BYTES_MAX);
                     let is_register = matches!(located.operation, Operation::Advance { .. });
-                    let holder = if is_register { Holder::LockRecipe } else { Holder::Nobody };
+                    let holder = if is_register { Holder::LockRecipe } else { Holder::None };
                     self.write(key, holder, |old| if old.keys > 0 { old } else { new }, charges);
                 }
                 Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
@@ -338,11 +338,11 @@ impl Pass<'_> {
             }
             Write::SetData { path, data, .. } => {
                 let new = |old: Amount| Amount { keys: old.keys, ..size(data) };
-                self.write(&znode::keys::node(path), Holder::Nobody, new, charges);
+                self.write(&znode::keys::node(path), Holder::None, new, charges);
             }
             // An ACL is a key of its own, which no quota counts.
             Write::SetAcl { acl, .. } if self.scope == Scope::State => {
-                self.create([&[], &[]], Holder::Nobody, Amount::one(acl.len()), charges);
+                self.create([&[], &[]], Holder::None, Amount::one(acl.len()), charges);
             }
             Write::Delete { path, .. } if self.credits.is_some() => {
                 let key = znode::keys::node(path);

@@ -63,7 +63,7 @@ pub enum KeyClass {
 /// What the lifetime of a written key depends on.
 #[derive(Clone, Copy)]
 pub(super) enum Holder {
-    Nobody,
+    None,
     Clock,
     Session(u64),
     Lease(i64),
@@ -161,7 +161,7 @@ impl Holder {
         if let Lifetime::Session(session) = life {
             Holder::Session(session)
         } else if life == Lifetime::Endless {
-            Holder::Nobody
+            Holder::None
         } else {
             Holder::Clock
         }
@@ -170,7 +170,7 @@ impl Holder {
     /// `session` is that of the client that creates the znode.
     pub(super) fn of_mode(mode: Mode, session: u64) -> Holder {
         match mode {
-            Mode::Persistent => Holder::Nobody,
+            Mode::Persistent => Holder::None,
             Mode::Ephemeral => Holder::Session(session),
             Mode::Container { .. } => Holder::LockRecipe,
             Mode::Ttl { .. } => Holder::Clock,
@@ -211,7 +211,7 @@ impl Pass<'_> {
         let has_few_keys =
             |session| self.keys.count_of_session(session, b"", None).cast_signed() < LOCK_KEYS_MAX;
         match holder {
-            Holder::Nobody | Holder::Clock => false,
+            Holder::None | Holder::Clock => false,
             Holder::Session(session) => has_few_keys(session),
             // The grant of the lease may be unapplied.
             Holder::Lease(id) => self.leases.session_of(id).is_none_or(has_few_keys),
