@@ -409,10 +409,15 @@ mod tests {
         const PAUSE_US_MAX: u64 = 1_000;
 
         fn after_delete(keys: u64) -> ShortLeader {
+            ShortLeader::after_delete_of(keys, 0)
+        }
+
+        /// Pads each key to `key_bytes`.
+        fn after_delete_of(keys: u64, key_bytes: usize) -> ShortLeader {
             let mut node = Fixture::leader();
             node.apply(&encode_raise(0, SUPPORTED_LEVEL));
             for first in (0..keys).step_by(100) {
-                let put = |at| Operation::put(format!("z{at}"), "");
+                let put = |at| Operation::put(format!("z{at:<key_bytes$}"), "");
                 let operations =
                     encode_operations(&(first..first + 100).map(put).collect::<Vec<_>>());
                 node.apply(&entry_of(0, &Command::Transaction { operations }));
@@ -458,6 +463,13 @@ mod tests {
         assert_eq!(leader.compactor.next_due(), None);
         leader.compact();
         assert_eq!(leader.purge(ShortLeader::KEYS, 1, true), ShortLeader::KEYS);
+    }
+
+    /// Regression: the backlog counted changes, and took 64 MiB with keys of 2,000 bytes.
+    #[test]
+    fn purge_of_long_keys_pauses_after_fewer_changes() {
+        let mut leader = ShortLeader::after_delete_of(ShortLeader::KEYS, 1_000);
+        assert!((1..=BACKLOG_STEPS_MAX / 4).contains(&leader.purge(200, 1, true)));
     }
 
     #[test]

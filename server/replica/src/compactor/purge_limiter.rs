@@ -27,6 +27,8 @@ const ADDED_KEYS_MAX: u64 = 32_768;
 /// While memory is short, the unfreed changes behind the purge may amount to this many steps: about
 /// 8 MiB.
 pub(super) const BACKLOG_STEPS_MAX: u64 = 64;
+/// A change copies its key, so keys that take more memory than this get a shorter backlog.
+const KEY_BYTES_MAX: u64 = 256;
 /// While memory is short, the purge frees this many keys for each later change, which takes more
 /// memory than a key and stays until the purge ends.
 const KEYS_PER_LATER_CHANGE: u64 = 2;
@@ -62,6 +64,7 @@ pub(crate) struct PurgeMemory {
     /// The size of the state without its history when the purge began.
     pub(crate) initial_bytes: u64,
     pub(crate) freed_bytes: u64,
+    freed_keys: u64,
 }
 
 impl PurgeLimiter {
@@ -95,11 +98,13 @@ impl PurgeLimiter {
             None => since(self.stored_keys, stored_keys(state)),
         };
         let room = self.room(state, keys_max, shortage, now);
-        let before = state.memory_bytes();
+        let (before, unpurged) = (state.memory_bytes(), state.unpurged());
         state.purge((keys_max + added.min(ADDED_KEYS_MAX)).min(room));
-        let initial = PurgeMemory { initial_bytes: before.keys + before.other, freed_bytes: 0 };
-        self.memory.get_or_insert(initial).freed_bytes +=
-            before.keys.saturating_sub(state.memory_bytes().keys);
+        let initial_bytes = before.keys + before.other;
+        let memory =
+            self.memory.get_or_insert(PurgeMemory { initial_bytes, freed_bytes: 0, freed_keys: 0 });
+        memory.freed_bytes += before.keys.saturating_sub(state.memory_bytes().keys);
+        memory.freed_keys += unpurged - state.unpurged();
         self.stored_keys = Some(stored_keys(state));
         self.recorded_changes = Some(state.recorded_changes());
     }
@@ -114,7 +119,9 @@ impl PurgeLimiter {
     ) -> u64 {
         let paused_since = self.paused_since.take();
         let Some(MemoryShortage { pause_us_max }) = shortage else { return u64::MAX };
-        let room = keys_max.saturating_mul(BACKLOG_STEPS_MAX).saturating_sub(state.purge_backlog());
+        let key_bytes = self.memory.map_or(0, |it| it.freed_bytes / it.freed_keys.max(1));
+        let steps = (BACKLOG_STEPS_MAX * KEY_BYTES_MAX / key_bytes.max(KEY_BYTES_MAX)).max(1);
+        let room = keys_max.saturating_mul(steps).saturating_sub(state.purge_backlog());
         let Some(pause_us_max) = pause_us_max.filter(|_| room == 0) else { return room };
         let since = *self.paused_since.insert(paused_since.unwrap_or(now));
         if now.since(since) < pause_us_max { 0 } else { u64::MAX }
