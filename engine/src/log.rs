@@ -902,6 +902,11 @@ impl Log {
 
     // Segment release.
 
+    /// Whether the log has no entries, and releases its segments once the writes in flight end.
+    pub(crate) fn awaits_release(&self) -> bool {
+        self.index.first_frame().is_none() && !self.in_flight.is_empty()
+    }
+
     /// Releases the segments that the log no longer needs. Returns whether there were any.
     pub(crate) fn release_segments(&mut self) -> bool {
         let Some(open) = self.writer.segment() else { return false };

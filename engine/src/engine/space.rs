@@ -285,6 +285,7 @@ impl<D: Disk> Engine<D> {
     /// Whether the engine is still moving space between slots and checkpoints.
     pub(crate) fn is_moving_space(&self) -> bool {
         self.is_reserving()
+            || self.log.awaits_release()
             || self.slots.is_returning()
             || self.has_surplus()
             || self.spare.is_too_small() && self.spare.lack() != Some(Lack::Needed)
