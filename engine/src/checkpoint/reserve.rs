@@ -21,6 +21,7 @@ use std::io;
 
 use crate::checkpoint::bytes::file_bytes_of;
 use crate::checkpoint::retention::RETAINED_COUNT;
+use crate::disk::blocking::Blocking;
 use crate::disk::health::is_low_on_free_space;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
@@ -197,6 +198,19 @@ impl Spare {
             State::Ready(file) => file.bytes,
             State::Missing | State::Creating | State::Growing { .. } | State::Lent => 0,
         }
+    }
+
+    /// Frees up to `bytes` of the file until it is next extended. Blocks, and returns whether it
+    /// has freed any.
+    pub(crate) fn shrink(&mut self, bytes: u64, io: &mut Blocking<'_>) -> bool {
+        let State::Ready(spare) = &mut self.state else { return false };
+        let bytes = spare.bytes.saturating_sub(bytes);
+        let is_shrunk =
+            bytes < spare.bytes && io.run_raw(Op::Allocate { file: spare.file, bytes }).is_ok();
+        if is_shrunk {
+            spare.bytes = bytes;
+        }
+        is_shrunk
     }
 
     /// Whether the file is missing or smaller than needed.

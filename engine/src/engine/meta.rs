@@ -14,6 +14,9 @@ use crate::format::META_APPLICATION_BYTES_MAX;
 use crate::meta::{self, update::Progress, update::Update};
 use crate::types::Meta;
 
+/// The space that a new `META` may need, with the metadata that XFS demands for a new file.
+const META_SPACE_BYTES: u64 = 512 << 10;
+
 /// The state of the non-blocking updates of `META`.
 #[derive(Debug, Default)]
 pub(super) struct MetaUpdates {
@@ -45,7 +48,9 @@ impl<D: Disk> Engine<D> {
     /// Atomically and durably replaces the application metadata in `META`. Blocks, so use it only
     /// for rare changes.
     ///
-    /// Errors: [`EngineError::NoSpace`] on a full disk. `META` is then unchanged, and the engine
+    /// On a full disk, it borrows space from the reserve for the next checkpoint.
+    ///
+    /// Errors: [`EngineError::NoSpace`] if that fails too. `META` is then unchanged, and the engine
     /// keeps running.
     pub fn set_application_meta(&mut self, bytes: Vec<u8>) -> Result<(), EngineError> {
         self.check()?;
@@ -56,8 +61,11 @@ impl<D: Disk> Engine<D> {
         self.await_meta_update().map_err(|fault| self.halt(fault.into()))?;
         let meta = Meta { application: bytes, slots_min: self.slots.end(), ..self.meta.clone() };
         let mut io = Blocking::new(&mut self.disk, &self.dir);
-        let written = meta::write_next(&mut io, &meta);
-        let is_full = matches!(&written, Err(OpenError::Io { source, .. }) if is_full(source));
+        let mut written = meta::write_next(&mut io, &meta);
+        if lacks_space(&written) && self.spare.shrink(META_SPACE_BYTES, &mut io) {
+            written = meta::write_next(&mut io, &meta);
+        }
+        let is_full = lacks_space(&written);
         let stored = written.and_then(|()| meta::commit_next(&mut io));
         self.completions.extend(io.into_other_completions());
         match stored {
@@ -149,4 +157,8 @@ impl<D: Disk> Engine<D> {
         }
         Ok(())
     }
+}
+
+fn lacks_space(written: &Result<(), OpenError>) -> bool {
+    matches!(written, Err(OpenError::Io { source, .. }) if is_full(source))
 }

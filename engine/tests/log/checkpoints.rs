@@ -256,8 +256,8 @@ fn error_at_any_step_never_makes_checkpoint_durable() {
             for (error, halts) in [(ErrorKind::StorageFull, on_full), (ErrorKind::Other, on_other)]
             {
                 let what = format!("{origin:?}: {error:?} at {kind:?} {skip}");
-                if (origin, kind, skip, halts) == (LOCAL, OpKind::Allocate, 0, false) {
-                    // A local checkpoint does not need its announced size.
+                if (kind, skip, halts) == (OpKind::Allocate, 0, false) {
+                    // A checkpoint does not need its announced size.
                     continue;
                 }
                 let mut world = World::opened(40);

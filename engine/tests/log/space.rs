@@ -101,6 +101,23 @@ fn entries_do_not_use_hard_state_reserve() {
     assert_eq!(world.engine().status().slots_ready, 2);
 }
 
+/// Regression: a node with no free block could not record that it discards its data, and so never
+/// caught up.
+#[test]
+fn meta_update_on_a_full_disk_borrows_from_the_checkpoint_reserve() {
+    let mut world = with_reserve(70);
+    world.engine().expect_checkpoint(1 << 20);
+    world.turn_until("reserved", |world| {
+        world.engine().status().spare_bytes > 1 << 20 && world.disk.in_flight() == 0
+    });
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
+    world.engine().set_application_meta(b"new".to_vec()).unwrap();
+    world.turn_until("reserved again", |world| world.engine().status().spare_bytes >= 1 << 20);
+    world.disk.crash_drop_all();
+    world.open_and_check("on the full disk");
+    assert_eq!(world.engine().meta().application, b"new");
+}
+
 /// Regression: writing `META` on a full disk halted the engine, and did so again on every start.
 #[test]
 fn full_disk_fails_meta_update_without_halting() {

@@ -105,8 +105,8 @@ fn recovery_ends_only_when_there_is_space_to_record_it() {
 fn node_exits_if_it_cannot_record_the_start_of_recovery() {
     let (mut cluster, leader) = Cluster::led();
     let follower = leader % 3 + 1;
-    let used = cluster.disk(follower).used_bytes();
-    cluster.disk(follower).set_capacity(Some(used));
+    // Even the space of the checkpoint reserve does not help.
+    cluster.disk(follower).set_capacity(Some(0));
     report_lost_entry(&mut cluster, leader, follower);
     let stopped = cluster.error_within(1);
     assert!(matches!(stopped, Some(ReplicaError::Engine(EngineError::NoSpace))), "{stopped:?}");
