@@ -8,7 +8,7 @@ use replica::{Answer, ReplicaError};
 use state::{CAPACITY_LEVEL, Command, encode_operations};
 
 use crate::cluster::Cluster;
-use crate::space::{check_count, delete, fill, put};
+use crate::space::{check_count, delete, put};
 
 const MIB: u64 = 1 << 20;
 
@@ -29,9 +29,9 @@ fn random_key(number: u64) -> Bytes {
     [b'r'].into_iter().chain((0..25).flat_map(&mut next)).collect()
 }
 
-/// Advances by a second, and restarts any node that discards its data, as its process does.
-fn pause(cluster: &mut Cluster) {
-    cluster.advance_seconds(1);
+/// Advances the time, and restarts any node that discards its data, as its process does.
+fn pause(cluster: &mut Cluster, ms: u64) {
+    cluster.advance(ms);
     for id in 1..=3 {
         if cluster.node(id).is_stopped() {
             assert!(matches!(cluster.node(id).ended(), Err(ReplicaError::Discarding)));
@@ -57,8 +57,10 @@ fn fill_with(cluster: &mut Cluster, batch_size: u64, put: impl Fn(u64) -> Operat
             if refused_seconds == 20 {
                 return count;
             }
-            pause(cluster);
+            pause(cluster, 1_000);
             refused_seconds += 1;
+        } else {
+            pause(cluster, 10);
         }
     }
     panic!("neither accepted nor refused: {count} keys, {:?}", cluster.node(1).engine().status());
@@ -68,12 +70,18 @@ fn fill_with_random_keys(cluster: &mut Cluster) -> u64 {
     fill_with(cluster, 200, |number| Operation::put(random_key(number), ""))
 }
 
-fn delete_all(cluster: &mut Cluster, leader: u64) {
+fn fill_with_large_values(cluster: &mut Cluster) -> u64 {
+    fill_with(cluster, 1, |number| Operation::put(format!("key/{number}"), vec![7; 40_000]))
+}
+
+fn delete_all(cluster: &mut Cluster) {
+    let leader = cluster.leader();
     cluster.run_until(|cluster| {
         let command = Command::DeleteRange { start: "a".into(), end: None };
         let request = cluster.propose_freeing(leader, &command);
         matches!(cluster.answer(leader, request), Answer::Outcome(_)).then_some(())
     });
+    (0..5).for_each(|_| pause(cluster, 1_000));
     check_count(cluster, 0);
 }
 
@@ -87,22 +95,19 @@ fn compact_all(cluster: &mut Cluster, leader: u64) {
 /// that had been full rejected small keys while almost empty.
 #[test]
 fn space_of_large_values_serves_small_keys() {
-    // A partly dead log file must be less than a tenth of the data.
-    let expected = fill_with_random_keys(&mut with_disks(24).0);
+    // The open segments of garbage collection and history must be less than a tenth of the data.
+    let expected = fill_with_random_keys(&mut with_disks(32).0);
 
-    let (mut cluster, leader) = with_disks(24);
-    let count = fill(&mut cluster, leader, 0);
-    delete(&mut cluster, leader, (0..count).collect());
-    cluster.advance_seconds(5);
+    let (mut cluster, _) = with_disks(32);
+    let count = fill_with_large_values(&mut cluster);
+    delete_all(&mut cluster);
     let accepted = fill_with_random_keys(&mut cluster);
     assert!(accepted * 10 >= expected * 9, "{accepted} of {expected} keys");
 
     // These checkpoints are as large as their bound, and must still fit.
-    let leader = cluster.leader();
-    delete_all(&mut cluster, leader);
-    cluster.advance_seconds(5);
-    let leader = cluster.leader();
-    assert!(fill(&mut cluster, leader, 0) * 10 >= count * 9);
+    delete_all(&mut cluster);
+    let accepted = fill_with_large_values(&mut cluster);
+    assert!(accepted * 10 >= count * 9, "{accepted} of {count} values");
 }
 
 /// Regression: the batches of a snapshot left a quarter of each log file unused, and its progress
@@ -118,7 +123,7 @@ fn snapshot_of_a_full_cluster_fits_on_an_empty_disk_of_the_same_size() {
         let count = fill_with(&mut cluster, batch_size, put);
         cluster.reconnect(follower);
         let has_caught_up = (0..20).any(|_| {
-            pause(&mut cluster);
+            pause(&mut cluster, 1_000);
             cluster.read(follower, state::State::keys) as u64 == count
         });
         assert!(has_caught_up, "{value_bytes}: {:?}", cluster.node(follower).engine().status());
