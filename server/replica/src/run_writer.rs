@@ -43,7 +43,7 @@ pub(crate) struct RunWriter {
     /// Whether the next turn should look for unwritten changes.
     is_due: bool,
     backlog_since: Option<Micros>,
-    /// Since when a run has waited to become durable on a disk that is short of space.
+    /// Since when a run has waited to enter the directory on a disk that is short of space.
     waiting_since: Option<Micros>,
     /// Whether the disk has had no space for a run, and is still short.
     is_blocked: bool,
@@ -107,7 +107,7 @@ impl RunWriter {
         }
         // The entries that free space must not wait for runs.
         self.number_max = None;
-        let is_waiting = !self.placing.is_empty();
+        let is_waiting = !self.placing.is_empty() || self.encoding.is_some();
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(cx.now));
         if self.waiting_since.is_some_and(|since| cx.is_overdue(since, WRITE_LAG)) {
             tracing::warn!("the disk is full: this node stores no new history until it has space");
@@ -190,9 +190,11 @@ impl RunWriter {
         }
         if placed.captures == cx.engine.captures() {
             cx.state.write().runs_mut().insert(placed.run, location.plus(placed.offset));
+            // A dropped run is no progress: the checkpoint that frees its slot drops the next one.
+            self.waiting_since = None;
         }
         cx.engine.commit_history_values(id);
-        (self.is_due, self.waiting_since) = (true, None);
+        self.is_due = true;
         true
     }
 

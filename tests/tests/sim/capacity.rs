@@ -28,6 +28,13 @@ fn disk_that_was_full_of_long_keys_has_space_for_data_of_any_shape() {
     run_cycles(1, Resource::Disk);
 }
 
+/// Regression test: each freed log file went to runs that the next checkpoint made obsolete, so
+/// writes were neither accepted nor refused.
+#[test]
+fn disk_that_is_full_of_tiny_records_stops_writing_runs() {
+    run_cycles(7, Resource::Disk);
+}
+
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that
 /// would have drained it.
 #[test]
