@@ -128,8 +128,17 @@ impl Disturbance {
 
     fn request(&mut self, change: MemberChange, nodes: &mut [Node], ctx: &mut Context) {
         let is_due = ctx.now_us() >= self.next_us;
+        let is_history_lost = nodes.iter().filter_map(Node::replica).all(|replica| {
+            let state = replica.state();
+            let state = state.read();
+            state.feed().gap().is_some() || state.missing_history().is_some()
+        });
         if let Some(leader) = nodes.iter_mut().find(|node| is_due && leads(node)) {
             self.next_us = ctx.now_us() + RETRY_US;
+            // A lost member with the last copy of the history can leave only after a compaction.
+            if is_history_lost && matches!(change, MemberChange::Remove { .. }) {
+                leader.request_compaction(ctx);
+            }
             leader.request_change(change, ctx);
         }
     }

@@ -1,10 +1,12 @@
 //! The actions of the `heal` profile on a machine: exchanging its disk and changing its settings.
 
+use bytes::BytesMut;
 use engine::disk::simulated::{SimDisk, SimFaults};
-use protocol::MemberChange;
+use protocol::{IfNotLeader, MemberChange};
 use raft::NodeId;
 use replica::membership::ClusterId;
-use replica::{ClientId, Input, MembersRequest, ReplyTo};
+use replica::{ClientId, Input, MembersRequest, Proposal, ReplyTo, SpaceNeed};
+use state::{Command, Origin, encode_command};
 
 use super::{MachineRole, Node};
 use crate::sim::context::Context;
@@ -32,6 +34,28 @@ impl Node {
     /// Sets `--cluster-id`, from the next start on.
     pub fn pin_cluster(&mut self, cluster_id: ClusterId) {
         self.cluster_id = Some(cluster_id);
+    }
+
+    /// Asks the replica to compact its whole history, and discards the reply.
+    pub fn request_compaction(&mut self, ctx: &mut Context) {
+        let revision = self.replica().map(|replica| replica.state().read().revision());
+        let Some((revision, process)) = revision.zip(self.process.as_mut()) else { return };
+        let mut command = BytesMut::new();
+        encode_command(
+            Origin::NONE,
+            &Command::Compact { revision, by_leader: false },
+            &mut command,
+        );
+        process.inbox.push(Input::Propose(Proposal {
+            reply_to: ReplyTo::new(ClientId(u64::MAX), 0),
+            if_not_leader: IfNotLeader::Refuse,
+            command: command.freeze(),
+            room: SpaceNeed::Frees,
+            wait: None,
+            level: 0,
+            party: 0,
+        }));
+        self.wake_at(ctx.now_us(), ctx);
     }
 
     /// Hands an operator's request to the replica, and discards the reply.
