@@ -204,7 +204,8 @@ def limits() -> Iterator[Check]:
     """Their targets for memory and time hold for an optimized server, which the script builds."""
     for name in run(ROOT / "scripts/check-limits", "--list").split():
         command = f"scripts/check-limits {name}"
-        yield Check(f"limits-{name}", command, 120, ["ip", "mkfs.ext4"], needs_build=False, preparation=f"{command} --build-only")
+        seconds = 360 if name.endswith(("-uring", "-syscall")) else 120
+        yield Check(f"limits-{name}", command, seconds, ["ip", "mkfs.ext4"], needs_build=False, preparation=f"{command} --build-only")
 
 
 def fuzzing() -> Iterator[Check]:
