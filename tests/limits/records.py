@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from harness.checks import require, wait_until
+from harness.checks import require, retry_until, wait_until
 from harness.cluster import Cluster
 from harness.processes import attempt, run
 from holdfast_client import Client, Code, Delete, HoldfastError, KeyRange, Put, Require, Session, holds, record_key
@@ -90,7 +90,9 @@ class Records:
             return attempt(self.cluster.program, "count", *own).stdout.strip() == str(len(self.stored))
 
         wait_until(f"node {node} has all {len(self.stored)} records", has_caught_up, TIMEOUT_S)
-        found = dict(line.split("\t") for line in run(self.cluster.program, "range", *own).splitlines())
+        # A node that has just started serves only the first page until it has heard from a leader.
+        pages = retry_until(f"node {node} returns all records", lambda: run(self.cluster.program, "range", *own))
+        found = dict(line.split("\t") for line in pages.splitlines())
         require(found == self.stored, f"the data of node {node} differs from the acknowledged writes")
 
     def consume(self) -> bool:

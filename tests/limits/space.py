@@ -27,7 +27,7 @@ STEADY_BATCH_KEYS = 80
 STEADY_VALUE_BYTES = 1_000
 STEADY_BATCHES_PER_S = 50
 # Each period spans several rounds of compaction, checkpoints and garbage collection.
-WARM_UP_S = 30
+WARM_UP_S = 60
 WATCHED_S = 45
 
 
