@@ -22,8 +22,8 @@ use state::{ApplyBudget, CAPACITY_LEVEL, CREDENTIAL_LEVEL, Command, Retention, S
 use self::feed_limits::FeedLimits;
 pub(crate) use self::feed_limits::feed_figures;
 use self::losses::Losses;
+pub(crate) use self::purge_limiter::MemoryShortage;
 use self::purge_limiter::PurgeLimiter;
-pub(crate) use self::purge_limiter::{MemoryShortage, PurgeMemory};
 pub use self::retention::HistoryLimits;
 use self::retention::{Announcer, ClusterRetention};
 use self::revision_pins::RevisionPins;
@@ -32,7 +32,7 @@ use self::size_limit::SizeLimit;
 use crate::clock::TurnClock;
 use crate::context::Context;
 use crate::input::Outbox;
-use crate::memory::MemoryBudget;
+use crate::memory::{MemoryBudget, PurgeMemory};
 use crate::peer_message::{Forward, PeerMessage};
 use crate::space::{has_successor, refuses_growth, successor_with_space};
 use crate::timing::CHECK_INTERVAL_US;

@@ -23,7 +23,6 @@ use raft::Micros;
 use state::{MemoryUsage, State};
 
 use crate::checkpointer::Checkpointer;
-use crate::compactor::PurgeMemory;
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
 use crate::timing::POLL_INTERVAL_US;
@@ -75,6 +74,16 @@ impl MemoryLimits {
         let reserve = (self.limit_bytes / RESERVE_DIVISOR).max(OVERHEAD_BYTES);
         self.limit_bytes - reserve.min(self.limit_bytes / 2)
     }
+}
+
+/// The memory of a running purge. It frees keys all over the allocator's pages, so keys of another
+/// size can reuse that memory only when it ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PurgeMemory {
+    /// The size of the state without its history when the purge began.
+    pub(crate) initial_bytes: u64,
+    pub(crate) freed_bytes: u64,
+    pub(crate) freed_keys: u64,
 }
 
 /// Tracks the node's memory use, and resizes the caches.

@@ -11,6 +11,7 @@ use raft::Micros;
 use state::State;
 
 use crate::clock::TurnClock;
+use crate::memory::PurgeMemory;
 
 /// The interval between purge steps, per key of one step. Purging a key and freeing its change take
 /// about 2 µs.
@@ -55,16 +56,6 @@ pub(super) struct PurgeLimiter {
     /// Since when the unfreed changes have been at their limit, under a known leader.
     paused_since: Option<Micros>,
     memory: Option<PurgeMemory>,
-}
-
-/// The memory of a running purge. It frees keys all over the allocator's pages, so keys of another
-/// size can reuse that memory only when it ends.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PurgeMemory {
-    /// The size of the state without its history when the purge began.
-    pub(crate) initial_bytes: u64,
-    pub(crate) freed_bytes: u64,
-    freed_keys: u64,
 }
 
 impl PurgeLimiter {
