@@ -133,7 +133,7 @@ fn clients_without_permission_get_no_value_from_a_restarted_or_replaced_node() {
 
 #[test]
 fn stale_reads_stay_within_their_bound_across_partitioned_sites() {
-    let summary = run_seeds(Profile::Sites, 2);
+    let summary = run_seeds(Profile::Sites, 3);
     assert!(summary.requests("priority", "set") > 0, "{summary}");
     for outcome in ["served", "refused"] {
         assert!(summary.requests("bounded-read", outcome) > 0, "none was {outcome}: {summary}");
