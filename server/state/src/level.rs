@@ -42,5 +42,9 @@ pub const FEED_LEVEL: u16 = 9;
 /// stores its history retention.
 pub const CAPACITY_LEVEL: u16 = 10;
 
+/// From this feature level on, snapshots have version 7. An earlier release then rejects a
+/// checkpoint for its version, and does not mistake a retention record for corruption.
+pub const RETENTION_SNAPSHOT_LEVEL: u16 = 11;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = CAPACITY_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = RETENTION_SNAPSHOT_LEVEL;

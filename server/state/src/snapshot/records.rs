@@ -11,7 +11,7 @@ use mutant::Mutant;
 use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use crate::history::RevisionMeta;
 use crate::item::Item;
-use crate::level::{FEED_LEVEL, LEASE_LEVEL, SCALE_LEVEL};
+use crate::level::{FEED_LEVEL, LEASE_LEVEL, RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL};
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
 pub(crate) use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG};
@@ -22,8 +22,11 @@ use crate::session::Session;
 use crate::value::ValueRef;
 use engine::bytes_reader::{Cursor, length_u32};
 
-/// The newest snapshot format version, which is written from [`FEED_LEVEL`] on.
-pub const SNAPSHOT_VERSION: u32 = 6;
+/// The newest snapshot format version, which is written from [`RETENTION_SNAPSHOT_LEVEL`] on. It
+/// has the layout of version 6.
+pub const SNAPSHOT_VERSION: u32 = 7;
+/// The snapshot format version from [`FEED_LEVEL`] on.
+const SNAPSHOT_VERSION_RUNS: u32 = 6;
 /// The snapshot format version from [`SCALE_LEVEL`] on.
 const SNAPSHOT_VERSION_PACKED: u32 = 5;
 /// The snapshot format version from [`LEASE_LEVEL`] on.
@@ -224,6 +227,7 @@ impl Header {
             Some(_) if self.level < LEASE_LEVEL => SNAPSHOT_VERSION_HISTORY,
             Some(_) if self.level < SCALE_LEVEL => SNAPSHOT_VERSION_LEASES,
             Some(_) if self.level < FEED_LEVEL => SNAPSHOT_VERSION_PACKED,
+            Some(_) if self.level < RETENTION_SNAPSHOT_LEVEL => SNAPSHOT_VERSION_RUNS,
             Some(_) => SNAPSHOT_VERSION,
         }
     }
@@ -251,7 +255,7 @@ impl Header {
         if let Some(bounds) = self.history_bounds.filter(|_| self.framing() == Framing::Packed) {
             put_words([bounds.held_from, self.state_bytes, self.history_bytes], out);
             put_words([self.keys_located_bytes, self.newest_meta.ms, self.newest_meta.user], out);
-            if self.version() == SNAPSHOT_VERSION {
+            if self.version() >= SNAPSHOT_VERSION_RUNS {
                 put_words::<V6_WORDS>([bounds.feed_from, runs], out);
             }
         }
@@ -363,7 +367,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
         header.keys_located_bytes = reader.u64()?;
         header.newest_meta = RevisionMeta { ms: reader.u64()?, user: reader.u64()? };
     }
-    if version == SNAPSHOT_VERSION {
+    if version >= SNAPSHOT_VERSION_RUNS {
         header.history_bounds.as_mut()?.feed_from = reader.u64()?;
         header.counts.runs = reader.u64()?;
     }

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use state::fuzzing::harness::*;
 use state::{
-    Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
-    Metadata, MetadataChange, MetadataKey, MetadataKind, Origin, PRIORITY_LEVEL, Wait,
-    encode_lock_names,
+    CAPACITY_LEVEL, Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand,
+    LockTerms, Metadata, MetadataChange, MetadataKey, MetadataKind, Origin, PRIORITY_LEVEL,
+    RETENTION_SNAPSHOT_LEVEL, Wait, encode_lock_names,
 };
 
 use crate::imports::import_commands;
@@ -280,6 +280,24 @@ fn priority_needs_its_level_and_keeps_its_bytes_in_an_entry_and_in_a_snapshot() 
     node.apply(&commands);
     assert_eq!(node.state.metadata().priorities().collect::<Vec<_>>(), [(3, 258)]);
     check("snapshot_priority.bin", &snapshot(&node));
+}
+
+/// Regression: checkpoints with a retention record had version 6, so 0.1.5 reported them as invalid.
+#[test]
+fn snapshot_with_a_retention_record_has_version_7() {
+    let key = MetadataKey { kind: MetadataKind::Retention, node: 3 };
+    let change = MetadataChange::Put(
+        [60_000, 1_000, 1_000, 1 << 20, 1 << 30, 0].map(u64::to_le_bytes).concat().into(),
+    );
+    let commands = [(Origin::NONE, Command::SetMetadata { key, change, by_node: false })];
+    for (level, version) in [(CAPACITY_LEVEL, 6), (RETENTION_SNAPSHOT_LEVEL, 7)] {
+        let mut node = node_at(level);
+        node.apply(&commands);
+        let bytes = snapshot(&node);
+        assert_eq!(bytes[8], version);
+        check(&format!("snapshot_retention_{version}.bin"), &bytes);
+        assert_eq!(restore(&bytes).state.hash(), node.state.hash());
+    }
 }
 
 #[test]
