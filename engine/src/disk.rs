@@ -368,6 +368,9 @@ pub(crate) const RETRY_US: u64 = 1_000_000;
 /// and with it commits, for tens of milliseconds.
 pub(crate) const SHRINK_BYTES: u64 = 8 << 20;
 
+/// The free space that XFS demands for the metadata of a new or longer file, with a margin.
+pub(crate) const FILE_METADATA_BYTES: u64 = 512 << 10;
+
 /// Returns whether `error` reports a full file system, an exceeded quota or a file size limit.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(

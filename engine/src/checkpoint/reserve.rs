@@ -25,7 +25,7 @@ use crate::disk::blocking::Blocking;
 use crate::disk::health::is_low_on_free_space;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
-use crate::error::Fault;
+use crate::error::{Fault, OpenError};
 use crate::format::SPARE_PATH;
 use crate::mutant::{self, Mutant};
 use crate::types::CheckpointInfo;
@@ -202,15 +202,14 @@ impl Spare {
 
     /// Frees up to `bytes` of the file until it is next extended. Blocks, and returns whether it
     /// has freed any.
-    pub(crate) fn shrink(&mut self, bytes: u64, io: &mut Blocking<'_>) -> bool {
-        let State::Ready(spare) = &mut self.state else { return false };
+    pub(crate) fn shrink(&mut self, bytes: u64, io: &mut Blocking<'_>) -> Result<bool, OpenError> {
+        let State::Ready(spare @ SpareFile { bytes: 1.., .. }) = &mut self.state else {
+            return Ok(false);
+        };
         let bytes = spare.bytes.saturating_sub(bytes);
-        let is_shrunk =
-            bytes < spare.bytes && io.run_raw(Op::Allocate { file: spare.file, bytes }).is_ok();
-        if is_shrunk {
-            spare.bytes = bytes;
-        }
-        is_shrunk
+        io.run("truncate", SPARE_PATH, Op::Allocate { file: spare.file, bytes })?;
+        spare.bytes = bytes;
+        Ok(true)
     }
 
     /// Whether the file is missing or smaller than needed.

@@ -25,6 +25,7 @@ use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
+use super::FILE_METADATA_BYTES;
 use super::expected::ExpectedFiles;
 use super::file_system::{self, FileSystem, Sharing};
 use super::health::is_low_on_free_space;
@@ -44,8 +45,6 @@ const SHARED_SLOTS_MAX: u64 = 16;
 const ROOMY_BYTES: u64 = 16 << 30;
 /// The least that one failed write releases. The file system also needs space for its metadata.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
-/// The free space that XFS demands for the metadata of a new or longer file, with a margin.
-const METADATA_BYTES: u64 = 512 << 10;
 
 const FLAGS: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
@@ -101,7 +100,7 @@ impl OverwriteReserve {
         let shorten = || {
             let file = fs::openat(root, path(root)?, FLAGS, Mode::empty())?;
             let stat = fs::fstat(&file)?;
-            let wanted = bytes.saturating_add(METADATA_BYTES);
+            let wanted = bytes.saturating_add(FILE_METADATA_BYTES);
             let lacking = wanted.saturating_sub(file_system::free_bytes(&file)?);
             let left = u64::try_from(stat.st_size).unwrap_or(0).saturating_sub(lacking);
             let can_help = lacking > 0

@@ -8,14 +8,11 @@ use std::io;
 use super::Engine;
 use crate::disk::blocking::Blocking;
 use crate::disk::owner::Owner;
-use crate::disk::{Completion, Disk, Done, RETRY_US, is_full};
+use crate::disk::{Completion, Disk, Done, FILE_METADATA_BYTES, RETRY_US, is_full};
 use crate::error::{EngineError, Fault, OpenError};
 use crate::format::META_APPLICATION_BYTES_MAX;
 use crate::meta::{self, update::Progress, update::Update};
 use crate::types::Meta;
-
-/// The space that a new `META` may need, with the metadata that XFS demands for a new file.
-const META_SPACE_BYTES: u64 = 512 << 10;
 
 /// The state of the non-blocking updates of `META`.
 #[derive(Debug, Default)]
@@ -62,8 +59,12 @@ impl<D: Disk> Engine<D> {
         let meta = Meta { application: bytes, slots_min: self.slots.end(), ..self.meta.clone() };
         let mut io = Blocking::new(&mut self.disk, &self.dir);
         let mut written = meta::write_next(&mut io, &meta);
-        if lacks_space(&written) && self.spare.shrink(META_SPACE_BYTES, &mut io) {
-            written = meta::write_next(&mut io, &meta);
+        if lacks_space(&written) {
+            written = match self.spare.shrink(FILE_METADATA_BYTES, &mut io) {
+                Ok(true) => meta::write_next(&mut io, &meta),
+                Ok(false) => written,
+                Err(error) => Err(error),
+            };
         }
         let is_full = lacks_space(&written);
         let stored = written.and_then(|()| meta::commit_next(&mut io));

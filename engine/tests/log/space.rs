@@ -118,6 +118,20 @@ fn meta_update_on_a_full_disk_borrows_from_the_checkpoint_reserve() {
     assert_eq!(world.engine().meta().application, b"new");
 }
 
+/// Regression: a device error while the reserve was truncated was reported as a lack of space.
+#[test]
+fn device_error_while_meta_borrows_from_the_reserve_halts() {
+    let mut world = with_reserve(70);
+    world.engine().expect_checkpoint(1 << 20);
+    world.turn_until("reserved", |world| {
+        world.engine().status().spare_bytes > 1 << 20 && world.disk.in_flight() == 0
+    });
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
+    world.disk.fail_next(OpKind::Allocate, ErrorKind::Other);
+    let error = world.engine().set_application_meta(b"new".to_vec()).unwrap_err();
+    assert!(matches!(&error, EngineError::Io { what, .. } if what.contains("truncate")), "{error}");
+}
+
 /// Regression: writing `META` on a full disk halted the engine, and did so again on every start.
 #[test]
 fn full_disk_fails_meta_update_without_halting() {
