@@ -22,6 +22,7 @@ use crate::log::Log;
 use crate::segment::slots::{Needs, Purpose};
 use crate::space_level::SpaceInputs;
 use crate::types::{Position, SpaceLevel};
+use crate::values::cleaner::is_worth_cleaning;
 use crate::values::writer::ValueLog;
 
 /// Which free slots go back to the file system.
@@ -184,6 +185,11 @@ impl<D: Disk> Engine<D> {
         };
         let waiting = waiting.map(|slot| dead(slot, self.cleaning.is_on()));
         waiting.chain(self.slots.held().map(|(slot, _)| dead(slot, false))).sum()
+    }
+
+    /// Whether garbage collection on a full disk empties a log file with `live_bytes` of live values.
+    pub fn collects(&self, live_bytes: u64) -> bool {
+        is_worth_cleaning(live_bytes, self.meta.slot_bytes)
     }
 
     /// Yields, for each log file in order, the salt that identifies its current segment, or `None`

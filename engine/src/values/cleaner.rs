@@ -29,7 +29,7 @@ mod choice;
 mod rate_limiter;
 pub(crate) mod schedule;
 
-pub(crate) use choice::{Candidate, choose};
+pub(crate) use choice::{Candidate, choose, is_worth_cleaning};
 pub(crate) use rate_limiter::{RateLimiter, Urgency};
 
 /// Size of one read from a log file that is being garbage-collected.

@@ -6,9 +6,9 @@
 //! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
 //! | The state exceeds its maximum | The leader compacts history |
 //! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
-//! | New keys need the memory that a purge is freeing | Applying waits for the end of the purge |
 //! | The state without its history exceeds it | The leader rejects [growth](crate::quotas) |
 //! | An incoming snapshot and the state together exceed it | The node asks to discard its state |
+//! | New keys need the memory that a purge is freeing | Applying waits for the end of the purge |
 //! | Writes copy too much during a checkpoint | Its rate limit is lifted; then applying slows |
 //!
 //! Unless the limit is strict, the responses to the state's maximum also require that the system is

@@ -164,12 +164,16 @@ impl DiskMonitor {
 
 /// If this leader's disk is full but a majority of other voters has space, returns one of those.
 pub(crate) fn successor_with_space(raft: &Raft, engine: &Engine<impl Disk>) -> Option<NodeId> {
-    (!accepts_data(engine)).then(|| raft.successor_with_credit(CREDIT_SHORT_BYTES)).flatten()
+    (!accepts_data(engine)).then(|| successor(raft)).flatten()
 }
 
 /// Whether this leader can hand over instead of compacting the window of members that have space.
 pub(crate) fn has_successor(raft: &Raft) -> bool {
-    raft.successor_with_credit(CREDIT_SHORT_BYTES).is_some()
+    successor(raft).is_some()
+}
+
+fn successor(raft: &Raft) -> Option<NodeId> {
+    raft.successor_with_credit(CREDIT_SHORT_BYTES)
 }
 
 fn accepts_data(engine: &Engine<impl Disk>) -> bool {

@@ -35,10 +35,11 @@ impl Candidate {
         let age = u128::from(self.age_bytes + slot_bytes);
         dead * age / cost
     }
+}
 
-    fn is_worth_cleaning(&self, slot_bytes: u64) -> bool {
-        self.live_bytes * 100 < slot_bytes * LIVE_PERCENT_MAX
-    }
+/// Whether garbage collection gains space from a log file with `live_bytes` of live values.
+pub(crate) fn is_worth_cleaning(live_bytes: u64, slot_bytes: u64) -> bool {
+    live_bytes * 100 < slot_bytes * LIVE_PERCENT_MAX
 }
 
 /// Selects the log files for one garbage collection run. Takes the best-scoring candidates, at most
@@ -57,7 +58,7 @@ pub(crate) fn choose(
     if live * 100 >= whole * target_percent {
         return Vec::new();
     }
-    candidates.retain(|candidate| candidate.is_worth_cleaning(slot_bytes));
+    candidates.retain(|candidate| is_worth_cleaning(candidate.live_bytes, slot_bytes));
     candidates
         .sort_by_key(|candidate| (std::cmp::Reverse(candidate.score(slot_bytes)), candidate.slot));
     let mut bytes = 0;

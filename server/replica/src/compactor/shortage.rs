@@ -18,8 +18,6 @@ use crate::input::Outbox;
 const SEARCH_INTERVAL_US: u64 = 50_000;
 /// Each run adds this much to that time, so that searches take about 1% of the CPU time.
 const SEARCH_US_PER_RUN: u64 = 10;
-/// On a full disk, garbage collection empties every slot that is less than this percent live.
-const LIVE_PERCENT_MAX: u64 = 75;
 /// The dropped runs of the window are written again after this time without a shortage.
 const REWRITE_AFTER_US: u64 = 60_000_000;
 
@@ -105,7 +103,7 @@ fn freeable_bytes(
         let live = state.live_bytes(slot);
         let is_kept = state.feed().runs().keeps_slot(slot) && !is_released(slot)
             || state.superseded_bytes(slot) > 0
-            || live * 100 >= slot_bytes * LIVE_PERCENT_MAX;
+            || !engine.collects(live);
         if is_kept { slot_bytes } else { live }
     };
     engine.freeable_bytes(state.applied_index(), &live_bytes)
