@@ -9,6 +9,8 @@ use replica::{Input, MemorySample};
 use service::budget::Budget;
 use service::inbox::Inbox;
 
+use crate::allocator;
+
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The caches leave this fraction (1/N) of the machine's or a cgroup's memory free, and at least
 /// [`MARGIN_BYTES_MIN`].
@@ -66,6 +68,7 @@ pub(crate) fn machine_memory() -> Option<u64> {
 }
 
 /// Regularly reports the clients' memory use and the system's spare memory to the replica.
+/// While the system is short, the allocator keeps no free memory.
 pub(crate) async fn monitor(inbox: Arc<Inbox>, budget: Arc<Budget>) {
     let cgroups = own_cgroups();
     let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
@@ -76,6 +79,9 @@ pub(crate) async fn monitor(inbox: Arc<Inbox>, budget: Arc<Budget>) {
         let spare = cgroups.iter().filter_map(Cgroup::spare_bytes).chain(machine).min();
         let (client_bytes, spare_bytes) = (budget.held_bytes(), spare.unwrap_or(i64::MAX));
         inbox.push(Input::Memory(MemorySample { client_bytes, spare_bytes }));
+        if spare_bytes < 0 {
+            tokio::task::spawn_blocking(allocator::release_free_memory).await.ok();
+        }
     }
 }
 
