@@ -36,7 +36,9 @@ class Shape:
         return max(1, self.batch_bytes // (OPERATION_BYTES + self.value_bytes + (self.key_bytes or RECORD_KEY_BYTES)))
 
 
-LARGE = Shape("large values", 90_000)
+# Ten of these fill a log file of 1 MiB, with room for the small writes between them. Otherwise the timing of those writes would
+# decide whether a file holds one value more, which is as much as the margin of the target.
+LARGE = Shape("large values", 96_000)
 MEDIUM = Shape("medium values", 1_000)
 TINY = Shape("tiny records", 8)
 LONG_KEYS = Shape("random 200-byte keys", 8, 200)
