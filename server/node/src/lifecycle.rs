@@ -33,6 +33,7 @@ pub use self::error::{Ids, NodeError};
 use self::listeners::{Listeners, look_up};
 use self::replica_thread::{CLOSE_TIMEOUT, ReplicaRun};
 use crate::admin::{self, Admin, AdminPort};
+use crate::allocator;
 use crate::config::{NodeConfig, PortKind};
 use crate::descriptors;
 use crate::encryption::{Encryption, keyring_for};
@@ -77,6 +78,7 @@ fn run_on(
     let budget = Budget::new(config.client_bytes_max).with_watch_bytes_max(config.watch_bytes_max);
     let budget = Arc::new(budget);
     runtime.spawn(Arc::clone(&budget).run_reviews());
+    runtime.spawn(allocator::release_near(config.memory.limit_bytes));
     let certificate_expiry = monitor_certificates(runtime.handle(), ports, clock);
     runtime.spawn(admission::adjust_limits(Arc::clone(&budget), Arc::clone(&counters), clock));
     let jwt_keys = JwtKeys::start(&config.jwt, &runtime, clock)?;

@@ -9,8 +9,6 @@ use replica::{Input, MemorySample};
 use service::budget::Budget;
 use service::inbox::Inbox;
 
-use crate::allocator;
-
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The caches leave this fraction (1/N) of the machine's or a cgroup's memory free, and at least
 /// [`MARGIN_BYTES_MIN`].
@@ -68,7 +66,6 @@ pub(crate) fn machine_memory() -> Option<u64> {
 }
 
 /// Regularly reports the clients' memory use and the system's spare memory to the replica.
-/// While the system is short, the allocator keeps no free memory.
 pub(crate) async fn monitor(inbox: Arc<Inbox>, budget: Arc<Budget>) {
     let cgroups = own_cgroups();
     let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
@@ -79,9 +76,6 @@ pub(crate) async fn monitor(inbox: Arc<Inbox>, budget: Arc<Budget>) {
         let spare = cgroups.iter().filter_map(Cgroup::spare_bytes).chain(machine).min();
         let (client_bytes, spare_bytes) = (budget.held_bytes(), spare.unwrap_or(i64::MAX));
         inbox.push(Input::Memory(MemorySample { client_bytes, spare_bytes }));
-        if spare_bytes < 0 {
-            tokio::task::spawn_blocking(allocator::release_free_memory).await.ok();
-        }
     }
 }
 
@@ -145,7 +139,12 @@ fn machine_spare_bytes(meminfo: &str) -> Option<i64> {
 }
 
 fn spare_bytes(limit: u64, used: u64) -> Option<i64> {
-    limit.checked_signed_diff(used + (limit / MARGIN_DIVISOR).max(MARGIN_BYTES_MIN))
+    limit.checked_signed_diff(used + margin_bytes(limit))
+}
+
+/// Returns the part of a memory limit that should stay free.
+pub(crate) fn margin_bytes(limit: u64) -> u64 {
+    (limit / MARGIN_DIVISOR).max(MARGIN_BYTES_MIN)
 }
 
 /// Returns the number after `name`, in a text with one name and number per line.
