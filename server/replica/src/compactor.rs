@@ -129,9 +129,11 @@ impl Compactor {
         self.next_reclaim
     }
 
-    /// Returns the memory of the purge, unless there is none or it waits for a compaction.
-    pub(crate) fn running_purge(&self) -> Option<PurgeMemory> {
-        self.next_reclaim.and(self.purge_limiter.memory())
+    /// Returns the memory of the purge, unless there is none or it waits for a compaction. A purge
+    /// that waits for runs needs no further entry.
+    pub(crate) fn running_purge(&self, state: &State) -> Option<PurgeMemory> {
+        let is_running = |_: &_| self.next_reclaim.is_some() || state.feed().has_backlog();
+        self.purge_limiter.memory().filter(is_running)
     }
 
     /// Records a member's [`Forward::FeedFits`].
@@ -328,8 +330,8 @@ mod tests {
     use protocol::{Lifetime, Operation};
     use raft::NodeId;
     use state::{
-        EntrySource, LoadedValues, MetadataKind, Progress, SUPPORTED_LEVEL, encode_operations,
-        encode_raise,
+        EntrySource, HistoryPart, LoadedValues, MetadataKind, Progress, SUPPORTED_LEVEL,
+        encode_operations, encode_raise,
     };
 
     use super::purge_limiter::{BACKLOG_STEPS_MAX, EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
@@ -463,6 +465,21 @@ mod tests {
         assert_eq!(leader.compactor.next_due(), None);
         leader.compact();
         assert_eq!(leader.purge(ShortLeader::KEYS, 1, true), ShortLeader::KEYS);
+    }
+
+    /// Regression: while a purge waited for its runs, a follower applied new keys without a limit.
+    #[test]
+    fn purge_that_waits_only_for_its_runs_counts_as_running() {
+        let mut leader = ShortLeader::after_delete(ShortLeader::KEYS);
+        let is_running = |leader: &mut ShortLeader| {
+            assert_eq!(leader.purge(200, 1, true), BACKLOG_STEPS_MAX);
+            assert_eq!(leader.compactor.next_due(), None);
+            leader.compactor.running_purge(&leader.node.state.read()).is_some()
+        };
+        assert!(!is_running(&mut leader));
+        let (part, revision) = (HistoryPart::Window, leader.node.state.read().revision() + 1);
+        leader.node.apply(&entry_of(0, &Command::CompactPart { part, revision }));
+        assert!(is_running(&mut leader));
     }
 
     /// Regression: the backlog counted changes, and took 64 MiB with keys of 2,000 bytes.

@@ -49,9 +49,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 if index != self.applier.index().next() {
                     continue;
                 }
-                let purge = self.compactor.running_purge();
+                let purge = self.compactor.running_purge(&state);
                 let is_freeing = purge.is_some_and(|it| self.memory.awaits_purge(&state, it));
-                if is_freeing {
+                if is_freeing && self.compactor.next_due().is_some() {
                     self.applier.end_turn();
                 }
                 if is_freeing || self.run_writer.is_outrun(&state) || self.memory.is_outrun(&state)
