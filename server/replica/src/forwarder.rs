@@ -19,7 +19,7 @@ use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
     Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
-    Outcome, TreeOutcome, strip_credential,
+    Outcome, RENEWAL_LEVEL, TreeOutcome, strip_credential,
 };
 
 use crate::answers::{forward_outcome_unknown, shutting_down};
@@ -28,6 +28,7 @@ use crate::input::{Answer, Outbox, Proposal, ReplyTo};
 use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, LeaseTimerRequest, PeerMessage};
 use crate::scheduler::Placed;
+use crate::sessions::Renewal;
 use crate::timing::{PEER_REQUEST, PEER_RESPONSE, RETRY_AFTER_MS};
 use crate::waiters::{Waiter, Waiters};
 
@@ -301,7 +302,7 @@ impl Forwarder {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         reply_to: ReplyTo,
-        session: u64,
+        Renewal { session, is_provisional }: Renewal,
     ) {
         if mutant::is(Mutant::KeptAliveByFollower)
             && let Some(session) = cx.state.read().session(session)
@@ -309,7 +310,14 @@ impl Forwarder {
             let ttl_ms = session.ttl_ms;
             return cx.out.answer(reply_to, Answer::Alive { ttl_ms });
         }
-        self.send(cx, reply_to, HISTORY_LEVEL, Forward::KeepAlive { session });
+        // A leader of an earlier release renews without a limit, which keeps the client's locks safe.
+        let is_limited = || cx.peers.leader_supporting(cx.raft, RENEWAL_LEVEL).is_some();
+        let relay = if is_provisional && is_limited() {
+            Forward::ProvisionalKeepAlive { session }
+        } else {
+            Forward::KeepAlive { session }
+        };
+        self.send(cx, reply_to, HISTORY_LEVEL, relay);
     }
 
     /// Forwards a request for the timer of a lease to the leader.
@@ -575,7 +583,7 @@ mod tests {
     /// the forwarding ID 1.
     fn with_request() -> (Fixture, Forwarder) {
         let (mut node, mut forwarder) = (Fixture::follower(), Forwarder::new(1 << 20));
-        forwarder.forward_keep_alive(&mut node.cx(), reply_to(1), 5);
+        forwarder.forward_keep_alive(&mut node.cx(), reply_to(1), Renewal::regular(5));
         assert!(matches!(node.out.messages[..], [(NodeId(2), PeerMessage::Relay { id: 1, .. })]));
         (node, forwarder)
     }

@@ -88,6 +88,14 @@ pub enum Input {
         /// The session ID.
         session: u64,
     },
+    /// Renews a session for a client that knows its password, but has yet to log in. The leader
+    /// refuses that from one TTL after the last other renewal. A follower forwards the request.
+    ProvisionalKeepAlive {
+        /// The destination of the reply.
+        reply_to: ReplyTo,
+        /// The session ID.
+        session: u64,
+    },
     /// Reads or renews the timer of a lease. A follower forwards the request to the leader.
     LeaseTimer {
         /// The destination of the reply, which is an [`Answer::LeaseTimer`].

@@ -13,7 +13,7 @@ use crate::context::{Context, Requester};
 use crate::input::{Answer, Outbox, ReplyTo};
 use crate::latency::LatencyBreakdown;
 use crate::peer_message::{ForwardReply, LeaseTimerRequest};
-use crate::sessions::Deadlines;
+use crate::sessions::{Deadlines, Renewal};
 use crate::timing::CATCH_UP;
 
 /// A request that must wait until a heartbeat round has confirmed the leader.
@@ -23,9 +23,9 @@ enum Reader {
     /// from the local state.
     State(ReplyTo),
     /// A session keep-alive. The heartbeat round proves that this node is still the leader.
-    KeepAlive(ReplyTo, u64),
+    KeepAlive(ReplyTo, Renewal),
     /// A session keep-alive that another node forwarded.
-    Forwarded(Requester, u64),
+    Forwarded(Requester, Renewal),
     /// A request for the timer of a lease, which only a confirmed leader may answer.
     Lease(ReplyTo, LeaseTimerRequest),
     /// A request for the timer of a lease that another node forwarded.
@@ -51,12 +51,12 @@ impl Reads {
         self.open.push(Reader::State(reply_to));
     }
 
-    pub(crate) fn open_keep_alive(&mut self, reply_to: ReplyTo, session: u64) {
-        self.open.push(Reader::KeepAlive(reply_to, session));
+    pub(crate) fn open_keep_alive(&mut self, reply_to: ReplyTo, renewal: Renewal) {
+        self.open.push(Reader::KeepAlive(reply_to, renewal));
     }
 
-    pub(crate) fn open_forwarded(&mut self, requester: Requester, session: u64) {
-        self.open.push(Reader::Forwarded(requester, session));
+    pub(crate) fn open_forwarded(&mut self, requester: Requester, renewal: Renewal) {
+        self.open.push(Reader::Forwarded(requester, renewal));
     }
 
     pub(crate) fn open_lease(&mut self, reply_to: ReplyTo, request: LeaseTimerRequest) {
@@ -152,8 +152,8 @@ impl Reads {
                     report_latency(cx, reply_to, confirmed);
                     Answer::ReadNow
                 }
-                Reader::KeepAlive(_, session) | Reader::Forwarded(_, session) => {
-                    deadlines.renew(cx, session)
+                Reader::KeepAlive(_, renewal) | Reader::Forwarded(_, renewal) => {
+                    deadlines.renew(cx, renewal)
                 }
                 Reader::Lease(_, request) | Reader::ForwardedLease(_, request) => {
                     deadlines.lease_timer(cx, request)

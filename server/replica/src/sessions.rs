@@ -45,11 +45,31 @@ const TICK_EXPIRED_MAX: usize = 1_000;
 /// Client writes wait for their removal, so the next expiries wait until they are applied.
 const TICK_KEYS_MAX: u64 = 4_096;
 
+/// A request to restart the TTL of a session.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Renewal {
+    pub(crate) session: u64,
+    /// Whether the client has yet to log in. Such renewals cannot keep a session alive for good.
+    pub(crate) is_provisional: bool,
+}
+
+impl Renewal {
+    pub(crate) fn regular(session: u64) -> Renewal {
+        Renewal { session, is_provisional: false }
+    }
+
+    pub(crate) fn provisional(session: u64) -> Renewal {
+        Renewal { session, is_provisional: true }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct SessionDeadline {
     generation: u64,
     lifetime_us: u64,
     deadline_us: u64,
+    /// The deadline without the provisional renewals.
+    regular_deadline_us: u64,
 }
 
 /// The deadlines of sessions and queued acquires. Empty on followers.
@@ -141,7 +161,13 @@ impl Deadlines {
         self.ended(session);
         let lifetime_us = ttl_ms.saturating_mul(1000);
         let deadline_us = from_us.saturating_add(lifetime_us);
-        self.sessions.insert(session, SessionDeadline { generation, lifetime_us, deadline_us });
+        let deadline = SessionDeadline {
+            generation,
+            lifetime_us,
+            deadline_us,
+            regular_deadline_us: deadline_us,
+        };
+        self.sessions.insert(session, deadline);
         self.due_sessions.insert((deadline_us, session));
     }
 
@@ -154,7 +180,8 @@ impl Deadlines {
     }
 
     /// Renews a session. Returns its TTL in milliseconds, or `None` if it is unknown or expiring.
-    fn keep_alive(&mut self, now: Micros, session: u64) -> Option<u64> {
+    fn keep_alive(&mut self, now: Micros, renewal: Renewal) -> Option<u64> {
+        let Renewal { session, is_provisional } = renewal;
         let clock_us = self.clock_at(now);
         if self.expiring.contains(&session) {
             return None;
@@ -167,7 +194,15 @@ impl Deadlines {
         self.due_sessions.remove(&(deadline.deadline_us, session));
         deadline.deadline_us = clock_us.saturating_add(deadline.lifetime_us);
         self.due_sessions.insert((deadline.deadline_us, session));
+        if !is_provisional {
+            deadline.regular_deadline_us = deadline.deadline_us;
+        }
         Some(deadline.lifetime_us / 1000)
+    }
+
+    /// Whether only provisional renewals have kept a session alive.
+    fn needs_login(&self, now: Micros, session: u64) -> bool {
+        self.sessions.get(&session).is_some_and(|it| it.regular_deadline_us <= self.clock_at(now))
     }
 
     /// Starts the timeout of a queued acquire.
@@ -338,12 +373,18 @@ impl Deadlines {
     pub(crate) fn renew(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
-        session: u64,
+        renewal: Renewal,
     ) -> Answer {
         if !cx.raft.is_leader_ready() {
             return Answer::Error(cx.not_leader());
         }
-        match self.keep_alive(cx.now, session) {
+        let session = renewal.session;
+        if renewal.is_provisional && self.needs_login(cx.now, session) {
+            let message =
+                format!("the client of session {session} has not logged in within its timeout");
+            return Answer::Error(protocol::Error::not_done(ErrorCode::Unauthenticated, message));
+        }
+        match self.keep_alive(cx.now, renewal) {
             Some(ttl_ms) => Answer::Alive { ttl_ms },
             None => Answer::Error(protocol::Error::not_done(
                 ErrorCode::SessionUnknown,
@@ -386,7 +427,7 @@ mod tests {
         deadlines.opened(Micros(0), 1, 1, 1000);
         assert_eq!(run(&mut deadlines, 0, 990_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 1_000_000, 1_500_000), [1]);
-        assert_eq!(deadlines.keep_alive(Micros(1_500_000), 1), None);
+        assert_eq!(deadlines.keep_alive(Micros(1_500_000), Renewal::regular(1)), None);
     }
 
     #[test]
@@ -410,7 +451,7 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), 1, 1, 1000);
         run(&mut deadlines, 0, 900_000);
-        assert_eq!(deadlines.keep_alive(Micros(900_000), 1), Some(1000));
+        assert_eq!(deadlines.keep_alive(Micros(900_000), Renewal::regular(1)), Some(1000));
         assert_eq!(run(&mut deadlines, 910_000, 1_890_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 1_900_000, 2_000_000), [1]);
     }
@@ -422,7 +463,7 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), 1, 1, 1000);
         run(&mut deadlines, 0, 900_000);
-        assert_eq!(deadlines.keep_alive(Micros(909_000), 1), Some(1000));
+        assert_eq!(deadlines.keep_alive(Micros(909_000), Renewal::regular(1)), Some(1000));
         assert_eq!(run(&mut deadlines, 910_000, 1_900_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 1_910_000, 2_000_000), [1]);
     }
@@ -434,7 +475,7 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), 7, 1, 1_000);
         assert_eq!(run(&mut deadlines, 0, 1_100_000), [7]);
-        assert_eq!(deadlines.keep_alive(Micros(1_100_000), 7), None);
+        assert_eq!(deadlines.keep_alive(Micros(1_100_000), Renewal::regular(7)), None);
     }
 
     /// A leader that was paused for longer than every TTL must not expire all sessions when it
@@ -468,7 +509,7 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.begin([(1, 1, 4_000), (2, 1, 4_000)].into_iter());
         assert_eq!(run(&mut deadlines, 0, 3_000_000), [0; 0]);
-        let kept = deadlines.keep_alive(Micros(3_000_000), 1);
+        let kept = deadlines.keep_alive(Micros(3_000_000), Renewal::regular(1));
         assert_eq!((kept, deadlines.has_unrenewed()), (Some(4_000), true));
         assert_eq!(run(&mut deadlines, 3_010_000, 3_990_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 4_000_000, 4_500_000), [2]);

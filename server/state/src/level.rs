@@ -46,5 +46,8 @@ pub const CAPACITY_LEVEL: u16 = 10;
 /// checkpoint for its version, and does not mistake a retention record for corruption.
 pub const RETENTION_SNAPSHOT_LEVEL: u16 = 11;
 
+/// A leader that supports this feature level limits the renewals of a client that has yet to log in.
+pub const RENEWAL_LEVEL: u16 = 11;
+
 /// The highest feature level that this release supports.
 pub const SUPPORTED_LEVEL: u16 = RETENTION_SNAPSHOT_LEVEL;

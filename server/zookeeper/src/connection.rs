@@ -517,13 +517,13 @@ impl Connection {
         match result {
             Ok(ZnodeReply::Alive) => {
                 self.heartbeat.succeed();
-                self.accept_while_resuming(now_ms);
+                self.accept_before_move(now_ms);
             }
             // The connection's own resume or close has the result that the client must get.
             Ok(_) if matches!(self.phase, Phase::Connecting | Phase::Draining) => {
                 self.heartbeat.succeed();
             }
-            // A session that was accepted before the login cannot be renewed until it is resumed.
+            // A session whose timeout changes cannot be renewed until it has moved.
             Ok(_) if self.handshake.is_some() => self.heartbeat.postpone(now_ms),
             Ok(_) => return Err("the session has expired".to_owned()),
             Err(error) if error.code == ErrorCode::Unauthenticated => {

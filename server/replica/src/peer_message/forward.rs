@@ -18,6 +18,7 @@ const RENEW_LEASE_TIMER: u8 = 6;
 const PROMOTE_MEMBER: u8 = 8;
 const REMOVE_MEMBER: u8 = 9;
 const FEED_FITS: u8 = 10;
+const PROVISIONAL_KEEP_ALIVE: u8 = 11;
 
 const PLACED: u8 = 0;
 const ALIVE: u8 = 1;
@@ -74,6 +75,12 @@ pub enum Forward {
     },
     /// Renews a session.
     KeepAlive {
+        /// The session ID.
+        session: u64,
+    },
+    /// Renews a session whose client has yet to log in. Sent only to a leader that supports feature
+    /// level 11.
+    ProvisionalKeepAlive {
         /// The session ID.
         session: u64,
     },
@@ -175,6 +182,10 @@ impl Forward {
                 body.push(KEEP_ALIVE);
                 put_u64(body, *session);
             }
+            Forward::ProvisionalKeepAlive { session } => {
+                body.push(PROVISIONAL_KEEP_ALIVE);
+                put_u64(body, *session);
+            }
             Forward::Scan { revision } => {
                 body.push(SCAN);
                 put_u64(body, *revision);
@@ -212,6 +223,10 @@ impl Forward {
             KEEP_ALIVE => {
                 reader.finish(WHAT)?;
                 return Ok(Forward::KeepAlive { session: number });
+            }
+            PROVISIONAL_KEEP_ALIVE => {
+                reader.finish(WHAT)?;
+                return Ok(Forward::ProvisionalKeepAlive { session: number });
             }
             SCAN => {
                 reader.finish(WHAT)?;
@@ -341,9 +356,12 @@ mod tests {
     }
 
     #[test]
-    fn member_changes_have_fixed_bytes() {
-        for (kind, change) in [(8, Forward::Promote { node: 5 }), (9, Forward::Remove { node: 5 })]
-        {
+    fn member_changes_and_provisional_keep_alive_have_fixed_bytes() {
+        for (kind, change) in [
+            (8, Forward::Promote { node: 5 }),
+            (9, Forward::Remove { node: 5 }),
+            (11, Forward::ProvisionalKeepAlive { session: 5 }),
+        ] {
             let mut body = Vec::new();
             change.encode_into(&mut body, &mut Vec::new());
             assert_eq!(body, [kind, 5, 0, 0, 0, 0, 0, 0, 0]);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use protocol::{Certainty, MemberChange, Response};
+use protocol::{Certainty, IfNotLeader, MemberChange, Response};
 use raft::{Link, NodeId, RoleKind, StepError};
 use state::{CommandRef, open_command};
 use support::availability::Availability;
@@ -17,6 +17,7 @@ use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
 use crate::replays::FeedRead;
+use crate::sessions::Renewal;
 use crate::shutdown::Stop;
 use crate::snapshots::{ChunkRequest, ReceivedChunk};
 use crate::waiters::Waiter;
@@ -34,6 +35,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Input::Read(reply_to)
             | Input::KeepAlive { reply_to, .. }
+            | Input::ProvisionalKeepAlive { reply_to, .. }
             | Input::LeaseTimer { reply_to, .. }
                 if self.stop != Stop::No =>
             {
@@ -61,14 +63,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.replays.push(FeedRead { reply_to, run, wanted, pin });
             }
             Input::KeepAlive { reply_to, if_not_leader, session } => {
-                if self.should_forward(if_not_leader) {
-                    self.forwarder.forward_keep_alive(&mut context!(self), reply_to, session);
-                } else {
-                    self.reads.open_keep_alive(reply_to, session);
-                }
+                self.keep_alive(reply_to, if_not_leader, Renewal::regular(session));
+            }
+            Input::ProvisionalKeepAlive { reply_to, session } => {
+                self.keep_alive(reply_to, IfNotLeader::Relay, Renewal::provisional(session));
             }
             Input::LeaseTimer { reply_to, request } => {
-                if self.should_forward(protocol::IfNotLeader::Relay) {
+                if self.should_forward(IfNotLeader::Relay) {
                     self.forwarder.forward_lease_timer(&mut context!(self), reply_to, request);
                 } else {
                     self.reads.open_lease(reply_to, request);
@@ -129,9 +130,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
+    fn keep_alive(&mut self, reply_to: ReplyTo, if_not_leader: IfNotLeader, renewal: Renewal) {
+        if self.should_forward(if_not_leader) {
+            self.forwarder.forward_keep_alive(&mut context!(self), reply_to, renewal);
+        } else {
+            self.reads.open_keep_alive(reply_to, renewal);
+        }
+    }
+
     /// Whether this node should forward the request to the leader.
-    pub(super) fn should_forward(&self, if_not_leader: protocol::IfNotLeader) -> bool {
-        if_not_leader == protocol::IfNotLeader::Relay
+    pub(super) fn should_forward(&self, if_not_leader: IfNotLeader) -> bool {
+        if_not_leader == IfNotLeader::Relay
             && self.stop == Stop::No
             && self.raft.role() != RoleKind::Leader
     }
@@ -195,14 +204,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         mut request: MembersRequest,
         nodes: &KnownNodes,
     ) {
-        if request == MembersRequest::ListViaLeader
-            && self.should_forward(protocol::IfNotLeader::Relay)
-        {
+        if request == MembersRequest::ListViaLeader && self.should_forward(IfNotLeader::Relay) {
             return self.forwarder.forward_member_list(&mut context!(self), reply_to);
         }
         if let MembersRequest::ChangeViaLeader(change) = request
             && let Some(forward) = Forward::of_change(change)
-            && self.should_forward(protocol::IfNotLeader::Relay)
+            && self.should_forward(IfNotLeader::Relay)
         {
             return self.forwarder.forward_member_change(&mut context!(self), reply_to, forward);
         }
@@ -359,10 +366,19 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn handle_forward(&mut self, requester: Requester, relay: Forward) {
         let (room, wait_ms, command) = match relay {
             Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
-            Forward::KeepAlive { .. } | Forward::LeaseTimer(_) if self.stop != Stop::No => {
+            Forward::KeepAlive { .. }
+            | Forward::ProvisionalKeepAlive { .. }
+            | Forward::LeaseTimer(_)
+                if self.stop != Stop::No =>
+            {
                 return context!(self).reject(requester, shutting_down(Certainty::NotDone));
             }
-            Forward::KeepAlive { session } => return self.reads.open_forwarded(requester, session),
+            Forward::KeepAlive { session } => {
+                return self.reads.open_forwarded(requester, Renewal::regular(session));
+            }
+            Forward::ProvisionalKeepAlive { session } => {
+                return self.reads.open_forwarded(requester, Renewal::provisional(session));
+            }
             Forward::LeaseTimer(request) => {
                 return self.reads.open_forwarded_lease(requester, request);
             }

@@ -42,6 +42,8 @@ pub(super) struct ZnodeLink {
     /// Whether the connection has opened its session and has never been admitted to the tree. Such a
     /// session holds nothing, and is renewed while the client logs in.
     awaits_login: bool,
+    /// Whether the client has reconnected, and must log in before it can resume its session.
+    is_provisional: bool,
     /// Whether the connection may have a watch or an event.
     has_watches: bool,
     /// The connection's watches, when it last took its events.
@@ -57,6 +59,7 @@ impl ZnodeLink {
             subscription: None,
             renewed: 0,
             awaits_login: false,
+            is_provisional: false,
             has_watches: false,
             watches: WatchUsage::default(),
             encoded: Vec::new(),
@@ -66,6 +69,11 @@ impl ZnodeLink {
     /// The session ID and its generation, or zeros without a session.
     fn session(&self) -> (u64, u64) {
         self.subscription.as_ref().and_then(|it| it.session).unwrap_or_default()
+    }
+
+    /// Whether a keep-alive needs a client that is admitted to the tree.
+    fn renews_as_user(&self) -> bool {
+        self.renewed != 0 && !self.awaits_login && !self.is_provisional
     }
 
     fn subscribe(&mut self, subscription: Arc<Subscription>) {
@@ -103,10 +111,10 @@ impl<S: ReplySink> Dispatcher<S> {
         {
             return self.fail(pending, error);
         }
-        // A client that may not use the tree cannot renew a session, so its ephemeral znodes expire.
+        // A client that may not use the tree cannot keep a session, so its ephemeral znodes expire.
         let needs_user = match op {
             ZnodeOp::Write { .. } | ZnodeOp::Resume { .. } => true,
-            ZnodeOp::KeepAlive => self.link().renewed != 0 && !self.link().awaits_login,
+            ZnodeOp::KeepAlive => self.link().renews_as_user(),
             ZnodeOp::Open { .. } | ZnodeOp::Close | ZnodeOp::Read { .. } => false,
         };
         if needs_user && let Err(error) = self.check_znode_user() {
@@ -131,6 +139,7 @@ impl<S: ReplySink> Dispatcher<S> {
                     && state.session(session).is_some_and(|it| it.ttl_ms == timeout_ms);
                 drop(state);
                 self.link().renewed = if may_renew { session } else { 0 };
+                self.link().is_provisional = false;
                 let resume: Command<'_, &[Write]> =
                     Command::Resume { session, password, timeout_ms };
                 resume.encode(&mut self.link().encoded);
@@ -142,7 +151,12 @@ impl<S: ReplySink> Dispatcher<S> {
             ZnodeOp::KeepAlive => {
                 let reply_to = self.register(Slot::Znode { pending, stage: ZnodeStage::Session });
                 let (if_not_leader, session) = (IfNotLeader::Relay, self.link().renewed);
-                self.inputs.push(Input::KeepAlive { reply_to, if_not_leader, session });
+                let input = if self.link().is_provisional {
+                    Input::ProvisionalKeepAlive { reply_to, session }
+                } else {
+                    Input::KeepAlive { reply_to, if_not_leader, session }
+                };
+                self.inputs.push(input);
             }
             ZnodeOp::Close => {
                 // Unlike a native close, an expiry needs no user and names the generation.

@@ -8,10 +8,11 @@
 //! session, which needs no disk. It then answers pings, and starts no request until the commit. So
 //! no write of the previous connection takes effect after a request of this one.
 //!
-//! Moving a session also renews it, which only a client that may use the tree can do. But a client
-//! sends its password or SASL proof only after the handshake. For such a client, the node catches
-//! up with the leader and replies if the session exists. It moves the session after the login, and
-//! answers no ping before that.
+//! Only a client that may use the tree can move a session. But a client sends its password or SASL
+//! proof only after the handshake. For such a client, the node catches up with the leader, replies
+//! once the leader has renewed the session provisionally, and moves the session after the login. A
+//! reply therefore never promises time that the leader has not granted, and a client without a
+//! valid login loses its session after at most two timeouts.
 //!
 //! In both cases, and if it does not wait for the reply, a client can send requests and give up the
 //! connection before the session has moved to it. A late move then takes the session from the
@@ -53,7 +54,9 @@ pub(super) struct Handshake {
     password: u128,
     in_flight: Option<ZnodeOp>,
     backoff: Backoff,
-    /// While the client has its reply but has not logged in: when to check the session again.
+    /// The part of that timeout that a renewal before the move grants.
+    renewed_ms: u64,
+    /// While the client has not logged in: when to check the session again.
     check_at_ms: Option<u64>,
     /// If the client can send requests before the move: the session's generation on this node from
     /// which it can.
@@ -63,9 +66,11 @@ pub(super) struct Handshake {
 impl Handshake {
     fn new(request: ConnectRequest, new_password: u128, options: &Options) -> Handshake {
         let timeout_ms = request.timeout_ms.max(options.session_timeout_ms_min);
+        let timeout_ms = timeout_ms.min(options.session_timeout_ms_max);
         Handshake {
             request,
-            timeout_ms: timeout_ms.min(options.session_timeout_ms_max),
+            timeout_ms,
+            renewed_ms: timeout_ms,
             password: if request.session == 0 { new_password.max(1) } else { request.password },
             in_flight: None,
             backoff: Backoff::default(),
@@ -87,6 +92,10 @@ impl Handshake {
 
     fn is_resuming(&self) -> bool {
         matches!(self.in_flight, Some(ZnodeOp::Resume { .. }))
+    }
+
+    fn awaits_login(&self) -> bool {
+        self.check_at_ms.is_some()
     }
 
     /// Records that the client can send requests, if it could not so far.
@@ -160,7 +169,7 @@ impl Connection {
     /// Returns the handshake's next operation if one is due. The caller must submit it.
     pub(super) fn next_handshake_op(&mut self, now_ms: u64) -> Option<ZnodeOp> {
         let may_resume = self.handshake.is_some() && self.qualifies();
-        if let Some(handshake) = self.handshake.as_mut().filter(|it| it.check_at_ms.is_some()) {
+        if let Some(handshake) = self.handshake.as_mut().filter(|it| it.awaits_login()) {
             if !handshake.is_known(self.znodes.service()) {
                 self.close("the session has expired before the client logged in");
                 return None;
@@ -206,9 +215,13 @@ impl Connection {
                 format!("it has seen zxid {seen:#x}, and the cluster is at {revision:#x}")
             }
             Ok(ZnodeReply::Found { .. }) if handshake.is_known(self.znodes.service()) => {
-                if resumed != 0 && !may_resume {
+                if !may_resume
+                    && let Some(ttl_ms) =
+                        self.znodes.renew_provisionally(resumed, handshake.password)
+                {
+                    handshake.renewed_ms = handshake.timeout_ms.min(ttl_ms);
                     handshake.check_at_ms = Some(now_ms + SESSION_CHECK_MS);
-                    self.accept_before_move(now_ms);
+                    self.heartbeat.want_at(now_ms);
                 }
                 return;
             }
@@ -231,20 +244,16 @@ impl Connection {
         self.close(&rejection);
     }
 
-    /// Accepts a client whose session is being moved, and which the leader has just renewed.
-    pub(super) fn accept_while_resuming(&mut self, now_ms: u64) {
-        if self.handshake.as_ref().is_some_and(Handshake::is_resuming) {
-            self.accept_before_move(now_ms);
-        }
-    }
-
-    fn accept_before_move(&mut self, now_ms: u64) {
+    /// Accepts a client whose session has yet to move, and which the leader has just renewed.
+    pub(super) fn accept_before_move(&mut self, now_ms: u64) {
         let (Phase::Connecting, Some(handshake)) = (&self.phase, &mut self.handshake) else {
             return;
         };
-        let (session, timeout_ms) = (handshake.request.session, handshake.timeout_ms);
-        handshake.expect_requests(self.znodes.service());
-        self.accept(session, timeout_ms, now_ms);
+        if handshake.is_resuming() || handshake.awaits_login() {
+            let (session, timeout_ms) = (handshake.request.session, handshake.renewed_ms);
+            handshake.expect_requests(self.znodes.service());
+            self.accept(session, timeout_ms, now_ms);
+        }
     }
 
     /// Sends the reply that accepts the client, unless the client has it already.

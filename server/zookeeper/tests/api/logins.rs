@@ -53,20 +53,37 @@ fn ping_of_a_client_that_is_no_longer_admitted_closes_the_connection() {
     }
 }
 
-/// Regression test: reconnecting with only the session's password renewed the session.
+/// Regression test: reconnecting with only the session's password kept the session alive for good.
 #[test]
-fn reconnecting_without_a_login_does_not_renew_a_session() {
+fn session_without_a_login_ends_after_two_timeouts() {
     let ensemble = with_users(3);
     let holder = lock_holder(&ensemble, certified("ann"));
+    let end_ms = holder.now_ms() + 2 * u64::from(SHORT.timeout_ms) + 200;
     delete_user(&ensemble, "ann");
-    for node in (1..=3).cycle().take(10) {
-        let mut resumed = ensemble.resume(node, &holder);
-        if resumed.session.id != 0 {
+    for node in (1..=3).cycle().take_while(|_| holder.now_ms() < end_ms) {
+        let resumed = ensemble.connect(node, holder.session, holder.seen);
+        if let Some(mut resumed) = resumed.filter(|it| it.session.id != 0) {
             resumed.send(&Request::ping());
         }
-        ensemble.wait(500);
+        ensemble.wait(100);
     }
     assert_eq!(ensemble.sessions_and_ephemerals(), (0, 0));
+}
+
+/// Regression test: a reconnect before the login got the full timeout, but the session was not
+/// renewed. Its client still trusted a lock that another client had taken.
+#[test]
+fn session_lives_for_the_timeout_that_a_handshake_without_a_login_grants() {
+    for node in 1..=3 {
+        let ensemble = with_users(3);
+        let holder = lock_holder(&ensemble, certified("ann"));
+        ensemble.wait(2_500);
+        let longer = Session { timeout_ms: 9_000, ..holder.session };
+        let resumed = ensemble.connect(node, longer, holder.seen).unwrap();
+        ensemble.wait(u64::from(resumed.session.timeout_ms) - 50);
+        assert_eq!(ensemble.sessions_and_ephemerals(), (1, 1), "on node {node}");
+        assert_eq!(resumed.session.timeout_ms, SHORT.timeout_ms);
+    }
 }
 
 #[test]

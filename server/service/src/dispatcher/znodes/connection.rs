@@ -84,6 +84,20 @@ impl ZnodeConnection {
         self.dispatcher.is_admitted_to_znodes()
     }
 
+    /// Lets [`ZnodeOp::KeepAlive`] renew a session until the client has logged in and resumes it. The
+    /// leader refuses that from one timeout after the session's last other renewal.
+    ///
+    /// Returns the session's timeout, or `None` if this node has no session with that password.
+    pub fn renew_provisionally(&mut self, session: u64, password: u128) -> Option<u64> {
+        let state = self.service().replica.read_state();
+        let is_known = state.has_session_password(session, password);
+        let timeout_ms = state.session(session).filter(|_| is_known)?.ttl_ms;
+        drop(state);
+        let link = self.dispatcher.link();
+        (link.renewed, link.is_provisional) = (session, true);
+        Some(timeout_ms)
+    }
+
     /// Lets the connection set watches without a session, for as long as this node is leaderless.
     /// Returns `false` unless the node [may serve](Znodes::may_serve_read_only) such a connection.
     pub fn begin_read_only(&mut self) -> bool {
