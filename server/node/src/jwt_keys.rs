@@ -35,6 +35,7 @@ impl JwtKeys {
     ) -> Result<Option<JwtKeys>, FileError> {
         let Some(path) = &config.keys else { return Ok(None) };
         let loaded = read(path)?;
+        log_skipped(path, &loaded);
         let verifier = Arc::new(Verifier::new(config.policy(), loaded.clone(), clock.wall_ms()));
         let keys = JwtKeys { verifier: Arc::clone(&verifier), has_failed_reload: Arc::default() };
         runtime.spawn(keys.clone().reload(path.clone(), loaded));
@@ -66,6 +67,7 @@ impl JwtKeys {
             self.has_failed_reload.store(next.is_err(), Ordering::Relaxed);
             match &next {
                 Ok(keys) => {
+                    log_skipped(&path, keys);
                     self.verifier.set_keys(keys.clone());
                     let keys = self.verifier.key_count();
                     tracing::info!(file = %path.display(), keys, "JWT keys reloaded");
@@ -76,6 +78,12 @@ impl JwtKeys {
             }
             last = next;
         }
+    }
+}
+
+fn log_skipped(path: &Path, keys: &KeySet) {
+    for problem in keys.skipped() {
+        tracing::warn!(file = %path.display(), %problem, "a JWT key is skipped");
     }
 }
 

@@ -248,6 +248,8 @@ mod tests {
             "jwt_issuer",
             "jwt_audience",
             "jwt_user_claim",
+            "jwt_user_prefix",
+            "jwt_unverified_email",
             "jwt_etcd_tokens",
             "etcd_listen",
             "etcd_advertise",

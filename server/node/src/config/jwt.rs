@@ -15,6 +15,10 @@ pub struct JwtConfig {
     pub audience: Option<String>,
     /// The claim that names the user. `None` selects the default.
     pub user_claim: Option<String>,
+    /// The text that precedes the claim in the user's name.
+    pub user_prefix: Option<String>,
+    /// Whether the claim `email` names a user even if the issuer has not verified the address.
+    pub accepts_unverified_email: bool,
     /// Whether the tokens have etcd's format, which has no issuer or audience.
     pub accepts_etcd_tokens: bool,
 }
@@ -27,6 +31,8 @@ impl JwtConfig {
             issuer: self.issuer.clone(),
             audience: self.audience.clone(),
             user_claim: self.user_claim.as_deref().unwrap_or(default_claim).to_owned(),
+            user_prefix: self.user_prefix.clone().unwrap_or_default(),
+            accepts_unverified_email: self.accepts_unverified_email,
             requires_expiry: !self.accepts_etcd_tokens,
         }
     }
@@ -34,8 +40,7 @@ impl JwtConfig {
     /// Describes the first conflict between the settings, if there is one.
     pub(super) fn conflict(&self) -> Option<String> {
         let message = if self.keys.is_none() && *self != JwtConfig::default() {
-            "--jwt-issuer, --jwt-audience, --jwt-user-claim and --jwt-etcd-tokens require \
-             --jwt-keys"
+            "--jwt-issuer, --jwt-audience and the other JWT settings require --jwt-keys"
         } else if self.keys.is_some()
             && !self.accepts_etcd_tokens
             && (self.issuer.is_none() || self.audience.is_none())

@@ -31,6 +31,9 @@ pub enum JwtError {
     /// The token names no user.
     #[error("the JWT has no user name in the claim that --jwt-user-claim selects")]
     NoUser,
+    /// The token names its user by an address that the issuer has not verified.
+    #[error("the JWT's issuer has not verified its email address (email_verified)")]
+    UnverifiedEmail,
     /// The token would be valid forever.
     #[error("the JWT has no expiry (exp)")]
     NoExpiry,

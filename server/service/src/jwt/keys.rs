@@ -32,7 +32,10 @@ const MALFORMED: &str = "the key or certificate is malformed";
 
 /// The contents of a key file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeySet(Vec<Key>);
+pub struct KeySet {
+    keys: Vec<Key>,
+    skipped: Vec<KeyError>,
+}
 
 /// Why a key file is invalid. The message never quotes the file, which may hold a secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -40,7 +43,7 @@ pub enum KeyError {
     /// A PEM section is invalid.
     #[error("line {0}: {1}")]
     Section(usize, &'static str),
-    /// A key of a JWKS, counted from 1, is invalid.
+    /// A key of a JWKS, counted from 1, is unusable.
     #[error("key {0}: {1}")]
     Jwk(usize, &'static str),
     /// The file starts like JSON, but is not valid JSON.
@@ -79,13 +82,21 @@ impl KeySet {
     pub fn parse(file: &[u8]) -> Result<KeySet, KeyError> {
         let text = String::from_utf8_lossy(file);
         let text = text.trim_start_matches('\u{feff}');
-        let keys =
-            if text.trim_start().starts_with('{') { parse_jwks(text)? } else { parse_pem(text)? };
-        if keys.len() > KEYS_MAX { Err(KeyError::TooMany(keys.len())) } else { Ok(KeySet(keys)) }
+        let set = if text.trim_start().starts_with('{') {
+            parse_jwks(text)?
+        } else {
+            KeySet { keys: parse_pem(text)?, skipped: Vec::new() }
+        };
+        if set.keys.len() > KEYS_MAX { Err(KeyError::TooMany(set.keys.len())) } else { Ok(set) }
+    }
+
+    /// The keys of a JWKS that cannot verify tokens, each with the reason.
+    pub fn skipped(&self) -> &[KeyError] {
+        &self.skipped
     }
 
     pub(super) fn into_keys(self) -> Vec<Key> {
-        self.0
+        self.keys
     }
 }
 
@@ -222,33 +233,43 @@ fn parse_section(label: &str, body: &str) -> Result<Material, &'static str> {
     }
 }
 
-fn parse_jwks(text: &str) -> Result<Vec<Key>, KeyError> {
+/// Parses a JWKS. An issuer publishes all its keys in one set, so the unusable ones are skipped (RFC
+/// 7517, section 5). A secret is an error, because the operator has installed the wrong file.
+fn parse_jwks(text: &str) -> Result<KeySet, KeyError> {
     let set: Value = serde_json::from_str(text).map_err(|error| KeyError::Json(error.line()))?;
     let listed = set["keys"].as_array().ok_or(KeyError::NoKey)?;
-    let mut keys = Vec::new();
+    let (mut keys, mut skipped) = (Vec::new(), Vec::new());
     for (number, jwk) in (1..).zip(listed) {
-        keys.extend(parse_jwk(jwk).map_err(|problem| KeyError::Jwk(number, problem))?);
+        if jwk["kty"] == "oct" || jwk.get("d").is_some() {
+            return Err(KeyError::Jwk(number, SECRET));
+        }
+        match parse_jwk(jwk) {
+            Ok(key) => keys.push(key),
+            Err(problem) => skipped.push(KeyError::Jwk(number, problem)),
+        }
     }
-    if keys.is_empty() && !listed.is_empty() { Err(KeyError::NoKey) } else { Ok(keys) }
+    match skipped.first() {
+        Some(first) if keys.is_empty() => Err(first.clone()),
+        Some(_) | None => Ok(KeySet { keys, skipped }),
+    }
 }
 
-/// Parses one key of a JWKS. Returns `None` for a key with another purpose, type or algorithm,
-/// because an issuer publishes all its keys in one set.
-fn parse_jwk(jwk: &Value) -> Result<Option<Key>, &'static str> {
+fn parse_jwk(jwk: &Value) -> Result<Key, &'static str> {
     let text = |name: &str| jwk[name].as_str();
     let bytes = |name: &str| {
         let encoded = text(name).map(|it| it.trim_end_matches('=').as_bytes());
         let decoded = encoded.and_then(|it| BASE64URL_NOPAD.decode(it).ok());
         decoded.ok_or("one of `n`, `e`, `x` and `y` is missing or is not base64url")
     };
-    if text("kty") == Some("oct") || jwk.get("d").is_some() {
-        return Err(SECRET);
-    }
     let operations = jwk["key_ops"].as_array();
-    let is_for_signatures = text("use").is_none_or(|purpose| purpose == "sig")
+    // A SPIFFE bundle marks its keys for JWTs with `jwt-svid`.
+    let is_for_signatures = matches!(text("use"), None | Some("sig" | "jwt-svid"))
         && operations.is_none_or(|list| list.iter().any(|it| it.as_str() == Some("verify")));
+    if !is_for_signatures {
+        return Err("`use` or `key_ops` says that the key does not verify JWTs");
+    }
     let algorithm = text("alg").map(str::parse::<Algorithm>).transpose();
-    let Some(algorithm) = algorithm.ok().filter(|_| is_for_signatures) else { return Ok(None) };
+    let algorithm = algorithm.map_err(|_| "`alg` is not a supported signature algorithm")?;
     let material = match (text("kty").ok_or("`kty` is missing")?, text("crv")) {
         ("RSA", _) => Material::rsa(&bytes("n")?, &bytes("e")?)?,
         // The first byte marks an uncompressed point.
@@ -256,10 +277,10 @@ fn parse_jwk(jwk: &Value) -> Result<Option<Key>, &'static str> {
             Material::ecdsa(&[vec![4], bytes("x")?, bytes("y")?].concat())?
         }
         ("OKP", Some("Ed25519")) => Material::ed25519(&bytes("x")?)?,
-        _ => return Ok(None),
+        _ => return Err(UNSUPPORTED),
     };
     if algorithm.is_some_and(|it| !material.permits(it)) {
         return Err("`alg` does not fit the type of the key");
     }
-    Ok(Some(Key { id: text("kid").map(Arc::from), algorithm, material: Arc::new(material) }))
+    Ok(Key { id: text("kid").map(Arc::from), algorithm, material: Arc::new(material) })
 }

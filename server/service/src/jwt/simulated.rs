@@ -97,7 +97,14 @@ pub fn jwt_decode(data: &[u8]) {
 
 pub(super) fn policy() -> Policy {
     let (issuer, audience) = (Some(ISSUER.to_owned()), Some(AUDIENCE.to_owned()));
-    Policy { issuer, audience, user_claim: "sub".to_owned(), requires_expiry: true }
+    Policy {
+        issuer,
+        audience,
+        user_claim: "sub".to_owned(),
+        user_prefix: String::new(),
+        accepts_unverified_email: false,
+        requires_expiry: true,
+    }
 }
 
 pub(super) fn pem(label: &str, der: &[u8]) -> String {

@@ -127,13 +127,63 @@ fn invalid_key_file_gets_an_error_that_locates_the_problem() {
         (ed25519("x", json!("AA")), "invalid"),
         (ed25519("d", json!("AA")), "key 1: expected a public key"),
         (ed25519("alg", json!("ES256")), "`alg` does not fit"),
-        (ed25519("key_ops", json!(["encrypt"])), "no usable key"),
+        (ed25519("key_ops", json!(["encrypt"])), "key 1: `use` or `key_ops`"),
         (jwks(&[json!({ "kty": "EC", "crv": "P-256", "x": "AA", "y": "AA" })]), "invalid"),
-        (jwks(&[json!({ "kty": "RSA", "use": "enc" })]), "no usable key"),
+        (jwks(&[json!({ "kty": "RSA", "use": "enc" })]), "key 1: `use` or `key_ops`"),
     ] {
         let error = KeySet::parse(file.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(expected), "{file}: {error}");
     }
+}
+
+/// Regression: one weak or incomplete key made the whole set fail, and so did a SPIFFE bundle.
+#[test]
+fn jwks_skips_and_names_its_unusable_keys() {
+    let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
+    let sign = |it: &[u8]| pair.sign(&SystemRandom::new(), it).unwrap().as_ref().to_vec();
+    let token = encode(&json!({ "alg": "ES256" }), &claims("ann", NOW_S + 1), sign);
+    let [x, y] = [1..33, 33..65].map(|it| BASE64URL_NOPAD.encode(&pair.public_key().as_ref()[it]));
+    let good = |purpose| json!({ "kty": "EC", "crv": "P-256", "x": x, "y": y, "use": purpose });
+    let weak = json!({ "kty": "RSA", "n": BASE64URL_NOPAD.encode(&[255; 128]), "e": "AQAB" });
+    let mut listed = vec![weak, json!({ "kty": "RSA" }), good("x509-svid"), good("jwt-svid")];
+    assert_eq!(user(&verifier(&jwks(&listed)), &token).unwrap(), "ann");
+    let skipped: Vec<_> = keys(&jwks(&listed)).skipped().iter().map(ToString::to_string).collect();
+    let expected = ["key 1: the key is invalid", "key 2: one of `n`", "key 3: `use`"];
+    assert_eq!(skipped.len(), expected.len());
+    assert!(skipped.iter().zip(expected).all(|(found, it)| found.starts_with(it)), "{skipped:?}");
+
+    listed.push(json!({ "kty": "oct", "k": "c2VjcmV0" }));
+    assert!(matches!(KeySet::parse(jwks(&listed).as_bytes()), Err(KeyError::Jwk(5, _))));
+}
+
+/// Regression: a token with an administrator's address logged in, although the issuer said that it
+/// had not verified the address.
+#[test]
+fn unverified_email_address_names_no_user() {
+    let issuer = Issuer::new(1);
+    let login = |user_claim: &str, accepts_unverified_email, verified: Option<Value>| {
+        let mut claims = claims("ann", NOW_S + 1);
+        claims["email"] = json!("root");
+        claims.as_object_mut().unwrap().extend(verified.map(|it| ("email_verified".into(), it)));
+        let policy = Policy { user_claim: user_claim.into(), accepts_unverified_email, ..policy() };
+        user(&Verifier::new(policy, keys(&issuer.pem()), NOW_MS), &issuer.sign(&claims))
+    };
+    for verified in [None, Some(json!(true)), Some(json!("true"))] {
+        assert_eq!(login("email", false, verified).unwrap(), "root");
+    }
+    for verified in [json!(false), json!("false"), Value::Null].map(Some) {
+        assert_eq!(login("email", false, verified.clone()), Err(JwtError::UnverifiedEmail));
+        assert_eq!(login("email", true, verified.clone()).unwrap(), "root");
+        assert_eq!(login("sub", false, verified).unwrap(), "ann");
+    }
+}
+
+#[test]
+fn prefix_confines_an_issuer_to_its_own_users() {
+    let (issuer, policy) = (Issuer::new(1), Policy { user_prefix: "sso:".to_owned(), ..policy() });
+    let verifier = Verifier::new(policy, keys(&issuer.pem()), NOW_MS);
+    assert_eq!(user(&verifier, &issuer.token("root", NOW_S + 1)).unwrap(), "sso:root");
+    assert_eq!(user(&verifier, &issuer.token("", NOW_S + 1)), Err(JwtError::NoUser));
 }
 
 #[test]
@@ -187,7 +237,8 @@ fn etcd_token_needs_its_own_policy() {
     let token = issuer.sign(&json!({ "username": "a b", "revision": 3 }));
     assert_eq!(user(&issuer.verifier(), &token), Err(JwtError::Issuer));
     let user_claim = "username".to_owned();
-    let policy = Policy { issuer: None, audience: None, user_claim, requires_expiry: false };
+    let policy =
+        Policy { issuer: None, audience: None, user_claim, requires_expiry: false, ..policy() };
     let verifier = Verifier::new(policy, keys(&issuer.pem()), NOW_MS);
     assert_eq!(user(&verifier, &token).unwrap(), "etcd:a%20b");
     let expired = issuer.sign(&json!({ "username": "ann", "exp": 1 }));

@@ -22,6 +22,10 @@ pub struct Policy {
     pub audience: Option<String>,
     /// The claim that names the user.
     pub user_claim: String,
+    /// The text that precedes the claim in the user's name, which confines the issuer to such users.
+    pub user_prefix: String,
+    /// Whether the claim `email` names a user even if the issuer has not verified the address.
+    pub accepts_unverified_email: bool,
     /// Whether a token without `exp` is refused.
     pub requires_expiry: bool,
 }
@@ -75,6 +79,11 @@ impl<'a> Token<'a> {
             || list.is_some_and(|list| list.iter().any(|it| it.as_str() == Some(wanted)))
     }
 
+    /// Whether the token has `email_verified`, and it is not true. Some issuers send it as text.
+    fn has_unverified_email(&self) -> bool {
+        self.claims.get("email_verified").is_some_and(|it| *it != true && *it != "true")
+    }
+
     /// Returns a claim that holds a time, in Unix milliseconds.
     fn time_ms(&self, claim: &str) -> Result<Option<u64>, JwtError> {
         let Some(value) = self.claims.get(claim) else { return Ok(None) };
@@ -94,7 +103,14 @@ impl Policy {
             return Err(JwtError::Audience);
         }
         let user = token.text(&self.user_claim).filter(|name| !name.is_empty());
-        let user = Namespace::Users.to_stored(user.ok_or(JwtError::NoUser)?).into_owned();
+        let user = [&self.user_prefix, user.ok_or(JwtError::NoUser)?].concat();
+        let user = Namespace::Users.to_stored(&user).into_owned();
+        if self.user_claim == "email"
+            && token.has_unverified_email()
+            && !self.accepts_unverified_email
+        {
+            return Err(JwtError::UnverifiedEmail);
+        }
         let expires_ms = token.time_ms("exp")?.or((!self.requires_expiry).then_some(u64::MAX));
         let expires_ms = expires_ms.ok_or(JwtError::NoExpiry)?;
         if let Some(late_ms) = now_ms.checked_sub(expires_ms) {

@@ -31,6 +31,21 @@ pub(super) const SETTINGS: &[Setting] = &[
         set: |draft, text| claim(text).map(|name| draft.config.jwt.user_claim = Some(name)),
     },
     Setting {
+        flag: "jwt-user-prefix",
+        value_name: "TEXT",
+        help: "Text that precedes the claim in the user's name, so that a JWT cannot name any other \
+               user [default: none]",
+        set: |draft, text| claim(text).map(|prefix| draft.config.jwt.user_prefix = Some(prefix)),
+    },
+    Setting {
+        flag: "jwt-unverified-email",
+        value_name: "",
+        help: "With --jwt-user-claim email, accept a JWT whose `email_verified` is false",
+        set: |draft, text| {
+            switch(text).map(|is_on| draft.config.jwt.accepts_unverified_email = is_on)
+        },
+    },
+    Setting {
         flag: "jwt-etcd-tokens",
         value_name: "",
         help: "Accept JWTs in etcd's format: `username` names the user, and the issuer, audience \
