@@ -1,4 +1,4 @@
-//! Fuzzes the parser of certificate revocation lists with arbitrary bytes.
+//! Fuzzes the parsers of certificate revocation lists and of remembered revocations.
 //!
 //! `tls/tests/tls/openssl/revocation.rs` replays the committed corpus.
 
@@ -6,4 +6,7 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| drop(tls::RevocationList::parse(data)));
+fuzz_target!(|data: &[u8]| {
+    drop(tls::RevocationList::parse(data));
+    tls::fuzz_revoked_set(data);
+});

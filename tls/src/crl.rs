@@ -4,45 +4,75 @@
 //! check an open connection. A list belongs to the key that signed it, not to an issuer's name: two
 //! CAs may share a name, and tools encode one name in different ways.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::CertificateDer;
 
-use crate::der::{Fields, INTEGER, SEQUENCE, common_name, consumed, extensions, only, take};
+use crate::der::{Extension, Fields, INTEGER, SEQUENCE, common_name, extensions, only, take};
 use crate::files::{FileError, file_error, read_bytes};
-use crate::pem::{Document, decode};
+use crate::list_encoding::{self, MALFORMED};
 use crate::signature::{self, Signed};
+
+/// The size limit of a file of lists. 100,000 entries take about 7 MB as PEM.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 const LIST_EXTENSIONS: u8 = 0xa0;
 
+const LIST_NUMBER: &[u8] = &[0x55, 0x1d, 20];
+const REASON_CODE: &[u8] = &[0x55, 0x1d, 21];
 const DELTA_INDICATOR: &[u8] = &[0x55, 0x1d, 27];
 const DISTRIBUTION_POINT: &[u8] = &[0x55, 0x1d, 28];
+const AUTHORITY_KEY: &[u8] = &[0x55, 0x1d, 35];
 
-const MALFORMED: &str = "is malformed or incomplete";
-const NO_LIST: &str = "no revocation list found; expected a DER list, or a PEM file with the line \
-                       `-----BEGIN X509 CRL-----`";
+/// The encoded reason code `certificateHold`.
+const CERTIFICATE_HOLD: &[u8] = &[0x0a, 1, 6];
 
 /// One certificate revocation list.
 #[derive(Debug)]
 pub struct RevocationList {
     der: Vec<u8>,
-    pub(crate) issuer: Vec<u8>,
-    pub(crate) this_update: Time,
+    issuer: Vec<u8>,
+    /// The issuer's common name, for messages.
+    pub(crate) issuer_name: String,
+    /// How the list refers to its signer's key; empty if it does not.
+    authority_key: Vec<u8>,
+    pub(crate) edition: Edition,
     pub(crate) next_update: Option<Time>,
-    serials: BTreeSet<Vec<u8>>,
-    /// The first public key that verified the signature.
+    /// By serial number.
+    pub(crate) entries: BTreeMap<Vec<u8>, Reason>,
+    /// The public key that verified the signature.
     signer: OnceLock<Vec<u8>>,
+}
+
+/// Whether a CA can take a revocation back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reason {
+    Permanent,
+    Hold,
+}
+
+/// The position of a list among those of its CA.
+#[derive(Clone, Debug)]
+pub(crate) struct Edition {
+    /// The issuing distribution point, by which a CA partitions its lists; empty without one.
+    pub(crate) scope: Vec<u8>,
+    /// The contents of the CRL number, a DER integer; empty without one.
+    pub(crate) number: Vec<u8>,
+    /// The field `thisUpdate`, in Unix seconds.
+    pub(crate) issued_s: i64,
 }
 
 /// One certificate of a verified chain, as a revocation list identifies it.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     pub(crate) serial: Vec<u8>,
-    issuer_key: Vec<u8>,
+    pub(crate) issuer_key: Vec<u8>,
+    /// The issuer's common name, for messages.
+    pub(crate) issuer_name: String,
 }
 
 /// A time in UTC: year, month, day, hour, minute and second.
@@ -50,30 +80,16 @@ pub(crate) struct Link {
 pub(crate) struct Time([i64; 6]);
 
 impl RevocationList {
-    /// Reads the lists in a PEM or DER file. Fails if there are none.
+    /// Reads the lists in a PEM, DER or base64 file. Fails if there are none, or if the file has a
+    /// part that may be a list but cannot be used.
     pub fn read(path: &Path) -> Result<Vec<RevocationList>, FileError> {
-        RevocationList::parse(&read_bytes(path)?).map_err(|problem| file_error(path, problem))
+        let bytes = read_bytes(path, FILE_BYTES_MAX)?;
+        RevocationList::parse(&bytes).map_err(|problem| file_error(path, problem))
     }
 
-    /// Parses the contents of a PEM or DER file. Does not verify signatures.
+    /// Parses the contents of a file. Does not verify signatures.
     pub fn parse(bytes: &[u8]) -> Result<Vec<RevocationList>, String> {
-        let sections = Document::parse(&decode(bytes)).sections;
-        let mut lists = Vec::new();
-        for section in sections.iter().filter(|it| it.label == "X509 CRL" || !it.is_complete()) {
-            let der = section.decode::<CertificateRevocationListDer<'_>>().ok_or(MALFORMED);
-            let list = der.and_then(|der| RevocationList::from_der(&der));
-            lists.push(list.map_err(|why| format!("line {}: the list {why}", section.line))?);
-        }
-        if sections.is_empty() && bytes.first() == Some(&SEQUENCE) {
-            let mut rest = bytes;
-            while !rest.is_empty() {
-                let start = rest;
-                let der = take(SEQUENCE, &mut rest).map(|_| consumed(start, rest));
-                let list = der.ok_or(MALFORMED).and_then(RevocationList::from_der);
-                lists.push(list.map_err(|why| format!("list {} {why}", lists.len() + 1))?);
-            }
-        }
-        if lists.is_empty() { Err(NO_LIST.to_owned()) } else { Ok(lists) }
+        list_encoding::split(bytes, RevocationList::from_der)
     }
 
     /// Returns the list's encoding.
@@ -86,22 +102,30 @@ impl RevocationList {
         Fields::of(ca).is_some_and(|ca| self.is_signed_with(ca.public_key))
     }
 
-    pub(crate) fn revokes(&self, link: &Link) -> bool {
-        self.serials.contains(&link.serial) && self.is_signed_with(&link.issuer_key)
+    /// The public key that has verified the signature, if any has so far.
+    pub(crate) fn signer(&self) -> Option<&Vec<u8>> {
+        self.signer.get()
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.serials.len()
+    /// Returns whether this list releases a certificate that the edition `since` has put on hold.
+    pub(crate) fn lifts(&self, serial: &[u8], since: &Edition) -> bool {
+        self.edition.is_newer_than(since) && !self.entries.contains_key(serial)
     }
 
-    /// The issuer's common name, for messages.
-    pub(crate) fn issuer_name(&self) -> String {
-        common_name(&self.issuer).unwrap_or("unnamed CA").escape_debug().to_string()
+    /// Returns whether this list names the same signer as `old`, and repeats or lifts all its
+    /// entries.
+    pub(crate) fn replaces(&self, old: &RevocationList) -> bool {
+        let is_newer = self.edition.is_newer_than(&old.edition);
+        (&self.issuer, &self.authority_key) == (&old.issuer, &old.authority_key)
+            && old.entries.iter().all(|(serial, reason)| {
+                self.entries.get(serial) == Some(&Reason::Permanent)
+                    || *reason == Reason::Hold && is_newer
+            })
     }
 
-    fn is_signed_with(&self, public_key: &[u8]) -> bool {
-        if self.signer.get().is_some_and(|signer| signer == public_key) {
-            return true;
+    pub(crate) fn is_signed_with(&self, public_key: &[u8]) -> bool {
+        if let Some(signer) = self.signer() {
+            return signer == public_key;
         }
         let is_valid = Signed::of(&self.der).is_some_and(|it| it.is_signed_with(public_key));
         if is_valid {
@@ -111,7 +135,7 @@ impl RevocationList {
     }
 
     /// The error is a phrase that follows "the list".
-    fn from_der(der: &[u8]) -> Result<RevocationList, &'static str> {
+    pub(crate) fn from_der(der: &[u8]) -> Result<RevocationList, &'static str> {
         let signed = Signed::of(der).ok_or(MALFORMED)?;
         let mut critical = Vec::new();
         let list = RevocationList::from_fields(der, &signed, &mut critical).ok_or(MALFORMED)?;
@@ -134,10 +158,10 @@ impl RevocationList {
         signed: &Signed<'a>,
         critical: &mut Vec<&'a [u8]>,
     ) -> Option<RevocationList> {
-        let mut add_critical = |encoded: &'a [u8]| {
+        let mut parse_extensions = |encoded: &'a [u8]| {
             let all = extensions(only(SEQUENCE, encoded)?)?;
             critical.extend(all.iter().filter(|it| it.is_critical).map(|it| it.id));
-            Some(())
+            Some(all)
         };
         let mut rest = only(SEQUENCE, signed.message)?;
         let version = take(INTEGER, &mut rest).unwrap_or(&[0]);
@@ -146,32 +170,60 @@ impl RevocationList {
         let this_update = Time::take(&mut rest)?;
         let next_update = Time::take(&mut rest);
         let mut entries = take(SEQUENCE, &mut rest).unwrap_or_default();
-        let mut serials = BTreeSet::new();
+        let mut reasons = BTreeMap::new();
         while !entries.is_empty() {
             let mut entry = take(SEQUENCE, &mut entries)?;
-            serials.insert(magnitude(take(INTEGER, &mut entry)?));
+            let serial = magnitude(take(INTEGER, &mut entry)?);
             let _revoked_at = Time::take(&mut entry)?;
-            if !entry.is_empty() {
-                add_critical(entry)?;
+            let reason = reasons.entry(serial).or_insert(Reason::Hold);
+            if entry.is_empty() || value(&parse_extensions(entry)?, REASON_CODE) != CERTIFICATE_HOLD
+            {
+                *reason = Reason::Permanent;
             }
         }
-        if !rest.is_empty() {
-            add_critical(only(LIST_EXTENSIONS, rest)?)?;
-        }
+        let of_list = if rest.is_empty() {
+            Vec::new()
+        } else {
+            parse_extensions(only(LIST_EXTENSIONS, rest)?)?
+        };
+        let edition = Edition {
+            scope: value(&of_list, DISTRIBUTION_POINT).to_vec(),
+            number: only(INTEGER, value(&of_list, LIST_NUMBER)).unwrap_or_default().to_vec(),
+            issued_s: this_update.seconds(),
+        };
         (matches!(version, [0 | 1]) && algorithm == signed.algorithm).then(|| RevocationList {
             der: der.to_vec(),
+            issuer_name: display_name(&issuer),
             issuer,
-            this_update,
+            authority_key: value(&of_list, AUTHORITY_KEY).to_vec(),
+            edition,
             next_update,
-            serials,
+            entries: reasons,
             signer: OnceLock::new(),
         })
     }
 }
 
+impl Edition {
+    /// Orders two lists of one scope by their numbers (RFC 5280, section 5.2.3), or by their dates
+    /// if the numbers do not decide.
+    pub(crate) fn is_newer_than(&self, other: &Edition) -> bool {
+        let has_numbers = !self.number.is_empty() && !other.number.is_empty();
+        let rank = |edition: &Edition| {
+            let number = if has_numbers { magnitude(&edition.number) } else { Vec::new() };
+            (number.len(), number, edition.issued_s)
+        };
+        self.scope == other.scope && rank(self) > rank(other)
+    }
+}
+
 impl Link {
     pub(crate) fn new(certificate: &Fields<'_>, issuer_key: &[u8]) -> Link {
-        Link { serial: magnitude(certificate.serial), issuer_key: issuer_key.to_vec() }
+        Link {
+            serial: magnitude(certificate.serial),
+            issuer_key: issuer_key.to_vec(),
+            issuer_name: display_name(certificate.issuer),
+        }
     }
 }
 
@@ -179,6 +231,15 @@ impl Link {
 pub fn format_serial(serial: &[u8]) -> String {
     let digits: Vec<_> = magnitude(serial).iter().map(|byte| format!("{byte:02X}")).collect();
     if digits.is_empty() { "00".to_owned() } else { digits.concat() }
+}
+
+/// Returns the value of the extension `id`, which is empty if there is none.
+fn value<'a>(extensions: &[Extension<'a>], id: &[u8]) -> &'a [u8] {
+    extensions.iter().find(|it| it.id == id).map_or(&[], |it| it.value)
+}
+
+fn display_name(issuer: &[u8]) -> String {
+    common_name(issuer).unwrap_or("unnamed CA").escape_debug().to_string()
 }
 
 /// Strips the leading zeros of a serial number, on which some CAs and their lists disagree.

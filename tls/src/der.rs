@@ -125,6 +125,10 @@ pub(crate) fn take<'a>(tag: u8, input: &mut &'a [u8]) -> Option<&'a [u8]> {
         [0x83, high @ 1..=0xff, middle, low, rest @ ..] => {
             (usize::from(*high) << 16 | usize::from(*middle) << 8 | usize::from(*low), rest)
         }
+        [0x84, top @ 1..=0xff, high, middle, low, rest @ ..] => {
+            let digits = [top, high, middle, low].into_iter();
+            (digits.fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
+        }
         _ => return None,
     };
     let (contents, rest) = rest.split_at_checked(length)?;
@@ -192,7 +196,7 @@ mod tests {
 
     #[test]
     fn only_minimal_lengths_are_written_and_read() {
-        for length in [0, 1, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000] {
+        for length in [0, 1, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000, 0x100_0000] {
             let contents = vec![7; length];
             assert_eq!(only(SEQUENCE, &element(SEQUENCE, &[&contents])), Some(&contents[..]));
         }

@@ -106,7 +106,7 @@ pub struct Bundle {
 impl Bundle {
     /// Reads a PEM file.
     pub fn read(path: &Path) -> Result<Bundle, FileError> {
-        let Document { sections, strays } = Document::parse(&read_text(path)?);
+        let Document { sections, strays, .. } = Document::parse(&read_text(path)?);
         let mut bundle = Bundle::default();
         let skipped = |line: usize, what: &str| {
             Problem::new(Severity::Invalid, path, format!("line {line}: cannot use {what}"))
@@ -172,19 +172,19 @@ pub(crate) fn file_error(path: &Path, problem: impl Into<String>) -> FileError {
 }
 
 /// Reads a file, or returns what a pipe has delivered.
-pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
+pub(crate) fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FileError> {
     if path.metadata().ok().is_none_or(|file| file.is_file()) {
-        return read(path);
+        return read(path, bytes_max);
     }
     let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
     if !pipes.contains_key(path) {
-        pipes.insert(path.to_owned(), read(path)?);
+        pipes.insert(path.to_owned(), read(path, bytes_max)?);
     }
     Ok(pipes[path].clone())
 }
 
 fn read_text(path: &Path) -> Result<String, FileError> {
-    let bytes = read_bytes(path)?;
+    let bytes = read_bytes(path, FILE_BYTES_MAX)?;
     let text = decode(&bytes);
     if BINARY_STARTS.iter().any(|start| bytes.starts_with(start)) && !text.contains("-----BEGIN") {
         return Err(file_error(path, BINARY));
@@ -192,16 +192,13 @@ fn read_text(path: &Path) -> Result<String, FileError> {
     Ok(text)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(|error| open_error(path, &error))?;
-    let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    let read = file.take(bytes_max + 1).read_to_end(&mut bytes);
     read.map_err(|error| file_error(path, error.to_string()))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(file_error(
-            path,
-            format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes"),
-        ));
+    if bytes.len() as u64 > bytes_max {
+        return Err(file_error(path, format!("the file exceeds the limit of {bytes_max} bytes")));
     }
     Ok(bytes)
 }

@@ -1,22 +1,20 @@
-//! A snapshot of a node's revocation lists, checked against its CA files.
+//! The revocation lists that are installed on a node, and warnings about them.
 //!
 //! | A file has | At startup | On a reload |
 //! | --- | --- | --- |
-//! | No list, or a malformed one | Error | Its previous lists stay |
-//! | Only invalid signatures under the name of a known CA | Error | Its previous lists stay |
-//! | Any other list that no known CA has signed | Warning | Warning |
-//! | No list, or only an older one, of a CA that had one | Warning, if trusted | That CA's previous list stays |
-//! | An outdated list | Warning; the list applies | Warning; the list applies |
+//! | No list, or a part that cannot be used | Error | Its previous lists stay |
+//! | A list that no known CA has signed | Warning | Warning |
+//! | No list of a trusted CA | Warning | Warning |
 //!
 //! A list of an unknown CA is kept, because it may be that of an intermediate CA, whose certificate
-//! arrives only with a handshake.
+//! arrives only with a handshake. This module does not know what earlier lists have revoked.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 
-use crate::crl::{Link, RevocationList};
+use crate::crl::RevocationList;
 use crate::der::Fields;
 use crate::files::{FileError, certificates, file_error};
 use crate::view::{Position, View};
@@ -30,6 +28,10 @@ pub struct RevocationFiles {
     pub cas: Vec<PathBuf>,
     /// The node's own certificate files, which may contain intermediate CAs.
     pub chains: Vec<PathBuf>,
+    /// The file that keeps revocations across restarts. `None` keeps them only in memory.
+    pub remembered: Option<PathBuf>,
+    /// Whether to discard the contents of `remembered`, and to start from `lists` alone.
+    pub resets: bool,
 }
 
 /// The lists in use.
@@ -59,7 +61,8 @@ impl ListFiles {
     pub(crate) fn load(sources: &RevocationFiles) -> Result<ListFiles, FileError> {
         let authorities = Authorities::read(sources)?;
         let load = |path: &PathBuf| {
-            Ok(ListFile { path: path.clone(), lists: authorities.read_lists(path)?, error: None })
+            let lists = RevocationList::read(path)?.into_iter().map(Arc::new).collect();
+            Ok(ListFile { path: path.clone(), lists, error: None })
         };
         let files = sources.lists.iter().map(load).collect::<Result<_, FileError>>()?;
         Ok(ListFiles::new(files, authorities))
@@ -69,17 +72,26 @@ impl ListFiles {
     pub(crate) fn reload(&self, sources: &RevocationFiles) -> ListFiles {
         // The reload of the certificates reports a faulty CA file.
         let authorities = Authorities::read(sources).unwrap_or_else(|_| self.authorities.clone());
-        let files =
-            self.files.iter().map(|file| file.reload(&self.authorities, &authorities)).collect();
+        let files = self.files.iter().map(ListFile::reload).collect();
         ListFiles::new(files, authorities)
     }
 
-    /// Returns the first revoked certificate of a chain, and the file that revokes it.
-    pub(crate) fn find<'a>(&self, chain: &'a [Link]) -> Option<(&'a Link, &Path)> {
-        chain.iter().find_map(|link| {
-            let file = self.files.iter().find(|it| it.lists.iter().any(|it| it.revokes(link)))?;
-            Some((link, file.path.as_path()))
-        })
+    /// The lists of all files.
+    pub(crate) fn lists(&self) -> Vec<Arc<RevocationList>> {
+        self.files.iter().flat_map(|file| &file.lists).cloned().collect()
+    }
+
+    /// Returns the files with a list that `key` is known to have signed, and those lists.
+    pub(crate) fn signed_with(&self, key: &[u8]) -> impl Iterator<Item = (&Path, &RevocationList)> {
+        let lists =
+            self.files.iter().flat_map(|file| file.lists.iter().map(|it| (&*file.path, &**it)));
+        lists.filter(move |(_, list)| list.signer().is_some_and(|signer| signer == key))
+    }
+
+    /// Returns whether a certificate of the CA files has this public key.
+    pub(crate) fn is_trusted(&self, key: &[u8]) -> bool {
+        let mut cas = self.authorities.trusted.iter().flat_map(|(_, cas)| cas);
+        cas.any(|ca| Fields::of(ca).is_some_and(|it| it.public_key == key))
     }
 
     fn new(files: Vec<ListFile>, authorities: Authorities) -> ListFiles {
@@ -89,7 +101,7 @@ impl ListFiles {
                 let problem = format!(
                     "the list of `{}` is not signed by a trusted CA, and has no effect unless that \
                      is an intermediate CA that clients or peers present",
-                    list.issuer_name()
+                    list.issuer_name
                 );
                 warnings.push(file_error(&file.path, problem));
             }
@@ -103,8 +115,8 @@ impl ListFiles {
             let numbers: Vec<_> = uncovered.map(|(_, number)| number.to_string()).collect();
             if !numbers.is_empty() {
                 let problem = format!(
-                    "no revocation list is loaded for CA certificate {} in this file, so none of \
-                     the certificates that it issued counts as revoked",
+                    "no revocation list is loaded for CA certificate {} in this file, so this \
+                     node does not learn of its revocations",
                     numbers.join(", ")
                 );
                 warnings.push(file_error(path, problem));
@@ -115,37 +127,19 @@ impl ListFiles {
 }
 
 impl ListFile {
-    fn reload(&self, former: &Authorities, authorities: &Authorities) -> ListFile {
-        let (mut lists, mut error) = match authorities.read_lists(&self.path) {
-            Ok(lists) => (lists, None),
+    fn reload(&self) -> ListFile {
+        // An unchanged list keeps its verified signer.
+        let reuse = |list: RevocationList| {
+            let known = self.lists.iter().find(|known| known.der() == list.der());
+            known.map_or_else(|| Arc::new(list), Arc::clone)
+        };
+        let (lists, error) = match RevocationList::read(&self.path) {
+            Ok(lists) => (lists.into_iter().map(reuse).collect(), None),
             Err(error) => {
                 let problem = format!("{}; the previous lists remain in use", error.problem);
-                let error = Some(file_error(&self.path, problem));
-                return ListFile { path: self.path.clone(), lists: self.lists.clone(), error };
+                (self.lists.clone(), Some(file_error(&self.path, problem)))
             }
         };
-        // A stale file, or one that was cut between two lists, is well-formed. Neither may undo a
-        // revocation.
-        let read = lists.len();
-        for previous in &self.lists {
-            let mut newer =
-                lists[..read].iter().filter(|it| it.this_update >= previous.this_update);
-            let is_missing = match authorities.signer(previous) {
-                Some(ca) => !newer.any(|list| list.is_signed_by(ca)),
-                None if former.signer(previous).is_some() => false,
-                None => !newer.any(|list| list.issuer == previous.issuer),
-            };
-            if is_missing {
-                let problem = format!(
-                    "the list of `{}` is no longer in the file, or an older list has replaced it; \
-                     it remains in use until a newer list arrives, its CA is removed or the node \
-                     restarts",
-                    previous.issuer_name()
-                );
-                error = Some(file_error(&self.path, problem));
-                lists.push(Arc::clone(previous));
-            }
-        }
         ListFile { path: self.path.clone(), lists, error }
     }
 }
@@ -168,26 +162,5 @@ impl Authorities {
 
     fn signer(&self, list: &RevocationList) -> Option<&CertificateDer<'static>> {
         self.all().find(|ca| list.is_signed_by(ca))
-    }
-
-    /// Reads a file, and fails if a list only pretends to be from a known CA. A list of the same
-    /// name beside a valid one is tolerated: it is usually that of the other CA of a rotation.
-    fn read_lists(&self, path: &Path) -> Result<Vec<Arc<RevocationList>>, FileError> {
-        let lists = RevocationList::read(path)?;
-        let (valid, unverified): (Vec<_>, Vec<_>) =
-            lists.iter().partition(|list| self.signer(list).is_some());
-        let forged = unverified.iter().find(|list| {
-            self.all().filter_map(|ca| Fields::of(ca)).any(|ca| ca.subject == list.issuer)
-                && !valid.iter().any(|other| other.issuer == list.issuer)
-        });
-        if let Some(list) = forged {
-            let problem = format!(
-                "the list of `{}` has an invalid signature: it is corrupt, or another CA of the \
-                 same name has signed it",
-                list.issuer_name()
-            );
-            return Err(file_error(path, problem));
-        }
-        Ok(lists.into_iter().map(Arc::new).collect())
     }
 }

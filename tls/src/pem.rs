@@ -27,6 +27,8 @@ pub(crate) struct Document {
     pub(crate) sections: Vec<Section>,
     /// Lines outside any section that look like part of a certificate, each with a description.
     pub(crate) strays: Vec<(usize, &'static str)>,
+    /// The text around the sections, without comments. Each part has the number of its first line.
+    pub(crate) outside: Vec<(usize, String)>,
 }
 
 impl Section {
@@ -51,6 +53,7 @@ impl Document {
         loop {
             let (outside, inside) = rest.split_at(rest.find(BEGIN).unwrap_or(rest.len()));
             document.find_strays(outside, line);
+            document.outside.push((line, outside.to_owned()));
             line += newlines(outside);
             let Some(inside) = inside.strip_prefix(BEGIN) else { return document };
             let first_line = inside.lines().next().unwrap_or("");

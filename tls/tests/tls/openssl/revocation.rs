@@ -2,9 +2,9 @@
 
 use std::path::Path;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Wake, Waker};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::HandshakeKind;
 use tls::{Arrival, Credentials, RevocationFiles, RevocationList, Revocations, Role, Stream};
@@ -13,13 +13,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 use crate::in_time;
 
+mod remembered;
+
 const REVOKED: &str = "the remote certificate is revoked";
+const UNKNOWN_CA: &str = "is not signed by a trusted CA";
+const NO_LIST: &str = "no revocation list is loaded";
+const UNLISTED: &str = "no installed list names";
 const VERSION_2: &str = "-crlexts version_2";
 const OUTDATED: &str = "-crl_lastupdate 20200101000000Z -crl_nextupdate 20200229123456Z";
 const CA_CONFIG: &str = "[ca]\ndefault_ca=test\n[test]\ndatabase=index\ndefault_md=sha256\n\
     default_crl_days=30\nunique_subject=no\n[version_2]\nauthorityKeyIdentifier=issuer:always\n\
     [delta]\n2.5.29.27=critical,DER:020101\n[unknown]\n1.2.3.4=critical,DER:0500\n\
-    [scoped]\n2.5.29.28=critical,DER:3000\n";
+    [scoped]\n2.5.29.28=critical,DER:3000\n\
+    [number_255]\n2.5.29.20=DER:020200ff\n[number_256]\n2.5.29.20=DER:02020100\n";
 
 /// A node that trusts `cas.crt`, and has the lists in `lists.crl`.
 struct Node {
@@ -28,20 +34,26 @@ struct Node {
 }
 
 impl Pki {
-    /// Returns a list in which `ca` revokes the certificates `names`.
+    /// Returns a list in which `ca` revokes the certificates `names`. Options of a revocation may
+    /// follow its name.
     fn list(&self, ca: &str, names: &[&str], options: &str) -> String {
         fs::write(self.path("ca.cnf"), CA_CONFIG).unwrap();
         fs::write(self.path("index"), "").unwrap();
         let command = format!("ca -config ca.cnf -cert {ca}.crt -keyfile {ca}.key");
         let reason = if options == VERSION_2 { "-crl_reason keyCompromise" } else { "" };
         for name in names {
+            let (name, reason) = name.split_once(' ').unwrap_or((name, reason));
             self.openssl(&format!("{command} -revoke {name}.crt {reason}"));
         }
         self.openssl(&format!("{command} -gencrl {options}"))
     }
 
     fn publish(&self, lists: impl AsRef<[u8]>) {
+        static VERSION: AtomicU64 = AtomicU64::new(0);
         fs::write(self.path("lists.crl"), lists).unwrap();
+        // Two files of one size that are written within a clock tick would look the same.
+        let modified = UNIX_EPOCH + Duration::from_secs(VERSION.fetch_add(1, Ordering::Relaxed));
+        fs::File::open(self.path("lists.crl")).unwrap().set_modified(modified).unwrap();
     }
 
     /// Writes the first certificate of each of `names` to `cas.crt`.
@@ -63,8 +75,12 @@ impl Pki {
     }
 
     fn node_with(&self, lists: Vec<PathBuf>, chains: Vec<PathBuf>) -> Result<Node, String> {
+        self.node_of(RevocationFiles { lists, chains, ..RevocationFiles::default() })
+    }
+
+    fn node_of(&self, files: RevocationFiles) -> Result<Node, String> {
         let ca = self.path("cas.crt");
-        let files = RevocationFiles { lists, cas: vec![ca.clone()], chains };
+        let files = RevocationFiles { cas: vec![ca.clone()], ..files };
         let revocations = Revocations::load(files).map_err(|error| error.to_string())?;
         let (role, lists) = (Role::Server { host: None }, Some(revocations.clone()));
         let credentials =
@@ -184,7 +200,6 @@ async fn list_of_an_intermediate_that_only_clients_present_survives_a_cut_file()
     let node = pki.node().unwrap();
     pki.publish(of_root);
     node.reload().await;
-    assert!(node.revocations.status().has_failed_reload);
     assert_eq!(node.rejected(&pki, &["alice", "carol"]).await, ["carol"]);
 }
 
@@ -222,24 +237,96 @@ async fn list_applies_only_to_its_signer_during_a_rotation() {
     pki.node().unwrap().assert_warnings(&["is not signed by a trusted CA"]);
     pki.publish(new);
     node.reload().await;
-    node.assert_warnings(&[]);
+    node.assert_warnings(&[UNLISTED]);
+}
+
+/// Regression test: the list of a CA's new key was refused as forged if the node knew only the old
+/// key, so the reload failed and the node did not restart.
+#[tokio::test]
+async fn list_of_an_intermediate_with_a_new_key_and_the_same_name_applies() {
+    let Some(pki) = pki() else { return };
+    pki.issue("issuing", "root", &[CA]);
+    pki.issue("carol", "issuing", &[]);
+    pki.issue("issuing", "root", &[CA]);
+    // `dave` gets the serial number of `carol`.
+    pki.serial.set(pki.serial.get() - 2);
+    pki.issue("dave", "issuing", &[]);
+    pki.publish(pki.list("root", &[], "") + &pki.list("issuing", &["dave"], ""));
+    let node = pki.node_with(vec![pki.path("lists.crl")], vec![pki.files("carol").cert]).unwrap();
+    node.assert_warnings(&[UNKNOWN_CA]);
+    assert_eq!(node.rejected(&pki, &["carol", "dave"]).await, ["dave"]);
+}
+
+/// Regression test: only the CAs of the CA file were reported if they had no list.
+#[tokio::test]
+async fn issuer_of_an_accepted_certificate_without_a_list_is_reported_once() {
+    let Some(pki) = pki() else { return };
+    pki.issue("issuing", "root", &[CA]);
+    pki.issue("carol", "issuing", &[]);
+    pki.issue("dave", "issuing", &[]);
+    pki.publish(pki.list("root", &[], ""));
+    let node = pki.node().unwrap();
+    assert!(node.rejected(&pki, &["alice", "carol", "dave"]).await.is_empty());
+    node.assert_warnings(&["no revocation list is loaded for the intermediate CA `issuing`"]);
+    pki.publish(pki.list("root", &[], "") + &pki.list("issuing", &[], ""));
+    node.reload().await;
+    node.assert_warnings(&[UNKNOWN_CA]);
+}
+
+/// Regression test: everything but the PEM lists of a file was skipped without a warning.
+#[test]
+fn file_is_used_whole_or_refused() {
+    let Some(pki) = pki() else { return };
+    let pem = pki.list("root", &["alice"], "");
+    let der = RevocationList::parse(pem.as_bytes()).unwrap()[0].der().to_vec();
+    let utf16: Vec<_> = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let (headless, relabelled) = (&pem[pem.len() - 40..], pem.replace("X509 CRL", "CRL"));
+    let base64 = base64(&pem);
+    let texts = [headless, &relabelled, &base64].map(str::as_bytes);
+    for (at, other) in texts.into_iter().chain([&der[..], &utf16]).enumerate() {
+        for parts in [[pem.as_bytes(), other], [other, pem.as_bytes()]] {
+            assert!(RevocationList::parse(&parts.concat()).is_err(), "case {at}");
+        }
+    }
+    for parts in [[&utf16[..], &der], [&der, base64.as_bytes()], [base64.as_bytes(), &der]] {
+        assert!(RevocationList::parse(&parts.concat()).is_err());
+    }
+    pki.publish(&pem);
+    let (text, ca) = (pki.openssl("crl -in lists.crl -text"), pki.openssl("x509 -in root.crt"));
+    for whole in [format!("# Liste für heute\r\n{ca}{text}").into_bytes(), utf16] {
+        assert_eq!(RevocationList::parse(&whole).unwrap().len(), 1);
+    }
+}
+
+/// Regression test: the output of `cfssl gencrl` was refused.
+#[test]
+fn base64_without_pem_lines_is_read() {
+    let Some(pki) = pki() else { return };
+    let pems = [&[][..], &["alice"], &["alice", "bob"]].map(|names| pki.list("root", names, ""));
+    let read = |text: String| -> Vec<_> {
+        RevocationList::parse(text.as_bytes()).unwrap().iter().map(|it| it.der().to_vec()).collect()
+    };
+    assert_eq!(read(pems.each_ref().map(|pem| base64(pem)).concat()), read(pems.concat()));
+}
+
+/// Returns the contents of a PEM section on one line.
+fn base64(pem: &str) -> String {
+    pem.lines().filter(|line| !line.starts_with('-')).chain(["\n"]).collect()
 }
 
 #[tokio::test]
 async fn faulty_file_fails_the_start_and_keeps_the_previous_list_on_a_reload() {
     let Some(pki) = pki() else { return };
-    pki.issue_namesake("forger");
     let (good, empty) = (pki.list("root", &["alice"], ""), pki.list("root", &[], ""));
     pki.publish(&good);
     let node = pki.node().unwrap();
     let der = RevocationList::parse(empty.as_bytes()).unwrap()[0].der().to_vec();
-    let faults: [(Vec<u8>, &str); 9] = [
+    let faults: [(Vec<u8>, &str); 8] = [
         (Vec::new(), "no revocation list found"),
         (fs::read(pki.path("root.crt")).unwrap(), "no revocation list found"),
         (empty[..100].into(), "line 1: the list is malformed"),
         (format!("{empty}{}", &good[..15]).into(), "the list is malformed"),
         (der[..der.len() - 1].into(), "list 1 is malformed"),
-        (pki.list("forger", &[], "").into(), "invalid signature"),
         (pki.list("root", &[], "-md sha1").into(), "unsupported algorithm"),
         (pki.list("root", &[], "-crlexts delta").into(), "delta CRL"),
         (pki.list("root", &[], "-crlexts unknown").into(), "critical extension"),
@@ -255,7 +342,6 @@ async fn faulty_file_fails_the_start_and_keeps_the_previous_list_on_a_reload() {
     pki.publish(empty);
     node.reload().await;
     assert!(!node.revocations.status().has_failed_reload);
-    assert!(node.rejected(&pki, &["alice", "bob"]).await.is_empty());
 }
 
 #[tokio::test]
@@ -268,30 +354,13 @@ async fn file_that_loses_the_list_of_a_trusted_ca_undoes_no_revocation() {
     let node = pki.node().unwrap();
     pki.publish(pki.list("root", &["bob"], ""));
     node.reload().await;
-    node.assert_warnings(&["`other` is no longer in the file"]);
+    node.assert_warnings(&[NO_LIST, UNLISTED]);
     assert_eq!(node.rejected(&pki, &["alice", "bob", "carol"]).await, ["bob", "carol"]);
-    // The removal of the CA also removes its list.
-    pki.trust(&["root"]);
-    node.reload().await;
-    node.assert_warnings(&[]);
-}
-
-/// Regression test: a stale copy of the file silently admitted a revoked certificate again.
-#[tokio::test]
-async fn older_list_undoes_no_revocation() {
-    let Some(pki) = pki() else { return };
-    pki.publish(pki.list("root", &["alice"], ""));
-    let node = pki.node().unwrap();
-    pki.publish(pki.list("root", &[], "-crl_lastupdate 20200101000000Z"));
-    for _ in 0..2 {
+    for trusted in [&["root"][..], &["root", "other"]] {
+        pki.trust(trusted);
         node.reload().await;
-        node.assert_warnings(&["`root` is no longer in the file, or an older list"]);
-        assert_eq!(node.rejected(&pki, &["alice", "bob"]).await, ["alice"]);
     }
-    pki.publish(pki.list("root", &["bob"], ""));
-    node.reload().await;
-    node.assert_warnings(&[]);
-    assert_eq!(node.rejected(&pki, &["alice", "bob"]).await, ["bob"]);
+    assert_eq!(node.rejected(&pki, &["carol"]).await, ["carol"]);
 }
 
 #[tokio::test]
@@ -445,7 +514,7 @@ async fn faulty_file_delays_no_other_list_and_is_retried_although_its_metadata_i
     let node = pki.node_with(files.to_vec(), Vec::new()).unwrap();
     let write_first = |contents: &str| {
         fs::write(&files[0], contents).unwrap();
-        fs::File::open(&files[0]).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        fs::File::open(&files[0]).unwrap().set_modified(UNIX_EPOCH).unwrap();
     };
     let corrected = pki.list("root", &["alice"], "");
     write_first(&" ".repeat(corrected.len()));
@@ -537,13 +606,14 @@ async fn client_cannot_resume_a_session_to_skip_the_check() {
     }
 }
 
+/// Regression test: lists had the size limit of certificate files.
 #[tokio::test]
-async fn list_with_fifty_thousand_entries_is_read() {
+async fn list_with_a_hundred_thousand_entries_is_read() {
     let Some(pki) = pki() else { return };
     pki.list("root", &["alice"], "");
     let entry = |serial| format!("R\t400101000000Z\t200101000000Z\t{serial:X}\tunknown\t/CN=a\n");
     let mut index = vec![fs::read_to_string(pki.path("index")).unwrap()];
-    index.extend((0x10_0000..0x10_0000 + 50_000).map(entry));
+    index.extend((0..100_000).map(|number| (1_u128 << 126) + number).map(entry));
     fs::write(pki.path("index"), index.concat()).unwrap();
     pki.publish(pki.openssl("ca -config ca.cnf -cert root.crt -keyfile root.key -gencrl"));
     assert_eq!(pki.node().unwrap().rejected(&pki, &["alice", "bob"]).await, ["alice"]);
@@ -568,5 +638,6 @@ fn change_of_any_byte_invalidates_a_list() {
 fn crl_decode_corpus_yields_lists_or_an_error() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/crl_decode");
     let inputs = fs::read_dir(corpus).unwrap().map(|entry| entry.unwrap().path());
+    let inputs = inputs.inspect(|path| tls::fuzz_revoked_set(&fs::read(path).unwrap()));
     assert_eq!(inputs.filter(|path| RevocationList::read(path).is_ok()).count(), 3);
 }
