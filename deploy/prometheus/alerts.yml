@@ -63,6 +63,24 @@ groups:
           summary: "{{ $labels.instance }} cannot reload a certificate revocation list"
           description: "The node applies the previous list, so it misses newer revocations, and a malformed file prevents its next start. Its log names the file and the fault."
 
+      - alert: HoldfastRevocationsDiffer
+        expr: max by (job) (holdfast_crl_revoked_checksum) != min by (job) (holdfast_crl_revoked_checksum)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have different revoked certificates"
+          description: "A revoked certificate can use a node that lacks its revocation. Compare holdfast_crl_revoked_certificates across the nodes, and install the same lists on all of them. If the lists no longer have a revocation, see `Remembered revocations` in docs/operations/tls.md."
+
+      - alert: HoldfastRevocationsNotSaved
+        expr: holdfast_crl_save_failed == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot save its revoked certificates"
+          description: "The node rejects them, but after a restart it would know the new ones only from its installed lists. Its log names the cause, such as a full disk."
+
       - alert: HoldfastJwtKeysReloadFailed
         expr: holdfast_jwt_keys_reload_failed == 1
         for: 5m

@@ -163,6 +163,35 @@ tests:
         eval_time: 4m
         exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
 
+  - name: one node gets a revocation late, and another cluster has other revocations
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_crl_revoked_checksum{job="holdfast",instance="a"}', values: 4294967295x12}
+      - {series: 'holdfast_crl_revoked_checksum{job="holdfast",instance="b"}', values: 0x10 4294967295x1}
+      - {series: 'holdfast_crl_revoked_checksum{job="other",instance="c"}', values: 7x12}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastRevocationsDiffer",alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastRevocationsDiffer",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastRevocationsDiffer",alertstate="firing"})
+        eval_time: 11m
+        exp_samples: []
+
+  - name: a node cannot save its revocations
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_crl_save_failed{job="holdfast",instance="a"}', values: 1x2}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastRevocationsNotSaved",alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastRevocationsNotSaved",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
+
   - name: the last node loses its leader
     interval: 1m
     input_series:

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::config::{ConfigErrors, Loaded, Origin, Setting, TlsConfig};
 use crate::peer::Links;
-use crate::ports::{Dialler, Ports};
+use crate::ports::{Dialler, Ports, load_revocations, revocation_files};
 use crate::shutdown::Stop;
 
 #[doc(hidden)]
@@ -67,7 +67,7 @@ impl Ports {
         let Some(tls) = config else { return Ok(Ports::default()) };
         let (server, peer) =
             (Role::Server { host: None }, Role::Peer { host: None, has_peers: true });
-        Ports::with_roles(tls, server, peer, crate::ports::load_revocations(config, [])?)
+        Ports::with_roles(tls, server, peer, load_revocations(revocation_files(config, []))?)
     }
 }
 

@@ -172,6 +172,8 @@ pub struct NodeConfig {
     pub data_key_file: Option<PathBuf>,
     /// Whether a new store may be created in a data directory of etcd or ZooKeeper.
     pub ignore_foreign_data: bool,
+    /// Whether to forget, at startup, the revocations that the installed lists do not have.
+    pub resets_revocations: bool,
     /// The peer addresses of all members by id, including this node. Empty for a single-node
     /// cluster.
     pub peers: BTreeMap<u64, String>,

@@ -173,7 +173,7 @@ fn monitor_certificates(
     let (credentials, expiry) =
         (ports.all_credentials().cloned().collect(), EarliestExpiry::default());
     runtime.spawn(certificates::monitor(credentials, expiry.clone(), clock));
-    runtime.spawn(crate::revocation::monitor(ports.clone()));
+    runtime.spawn(crate::revocation::monitor(ports.clone(), ports.revocation_problems()));
     expiry
 }
 

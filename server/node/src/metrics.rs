@@ -8,6 +8,7 @@ mod document;
 mod etcd;
 mod list;
 mod metric;
+mod revocation;
 mod snapshot;
 mod text;
 

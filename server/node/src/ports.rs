@@ -29,7 +29,7 @@ pub struct Ports {
     pub dialler: Dialler,
     /// The certificates, keys and CAs used with clients and with peers. Empty without TLS.
     pub credentials: Vec<Credentials>,
-    /// The revocation lists of all ports. `None` if no list is configured.
+    /// The revocation lists of all ports. `None` without lists and remembered revocations.
     pub revocations: Option<Revocations>,
 }
 
@@ -46,7 +46,11 @@ impl Ports {
     /// TCP.
     pub fn load(config: &NodeConfig) -> Result<Ports, FileError> {
         let apis = [&config.etcd.tls, &config.zookeeper.tls];
-        let revocations = load_revocations(config.tls.as_ref(), apis.into_iter().flatten())?;
+        let revocations = load_revocations(RevocationFiles {
+            remembered: Some(revoked_file(config)),
+            resets: config.resets_revocations,
+            ..revocation_files(config.tls.as_ref(), apis.into_iter().flatten())
+        })?;
         // The clients of both APIs need TLS 1.2, which only a port for HTTP accepts.
         let load = |tls: &Option<ApiTls>, is_optional| match tls {
             Some(ApiTls { identity, callers, allows_invalid, .. }) => Port::load_with_revocations(
@@ -149,12 +153,17 @@ impl Dialler {
 
 /// Loads the revocation lists of all ports as one set, so that a certificate that is revoked on one
 /// port cannot use another port that trusts the same CA.
-pub(crate) fn load_revocations<'a>(
-    native: Option<&TlsConfig>,
-    apis: impl IntoIterator<Item = &'a ApiTls>,
-) -> Result<Option<Revocations>, FileError> {
-    let files = revocation_files(native, apis);
-    (!files.lists.is_empty()).then(|| Revocations::load(files)).transpose()
+///
+/// Remembered revocations apply even if no list is configured any longer.
+pub(crate) fn load_revocations(files: RevocationFiles) -> Result<Option<Revocations>, FileError> {
+    let remembers = files.remembered.as_ref().is_some_and(|path| path.symlink_metadata().is_ok());
+    let is_needed = !files.lists.is_empty() || remembers && !files.cas.is_empty();
+    is_needed.then(|| Revocations::load(files)).transpose()
+}
+
+/// The file in which a node remembers its revocations.
+pub(crate) fn revoked_file(config: &NodeConfig) -> PathBuf {
+    config.data.join("REVOKED")
 }
 
 /// Whether any port has `path` as a revocation list.
@@ -163,7 +172,7 @@ pub(crate) fn is_revocation_list(config: &NodeConfig, path: &Path) -> bool {
     revocation_files(config.tls.as_ref(), apis).lists.iter().any(|list| list == path)
 }
 
-fn revocation_files<'a>(
+pub(crate) fn revocation_files<'a>(
     native: Option<&TlsConfig>,
     apis: impl IntoIterator<Item = &'a ApiTls>,
 ) -> RevocationFiles {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tls::{RELOAD_INTERVAL, Severity};
+use tls::{Problem, RELOAD_INTERVAL, Severity};
 use tokio::time::{Instant, sleep};
 
 use crate::ports::Ports;
@@ -11,10 +11,10 @@ use crate::ports::Ports;
 const REMINDER_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Reloads changed lists and logs each new problem, until the runtime stops. The startup checks
-/// have logged the initial problems.
-pub(crate) async fn monitor(ports: Ports) {
+/// have already reported the problems in `logged`.
+pub(crate) async fn monitor(ports: Ports, mut logged: Vec<Problem>) {
     let Some(revocations) = &ports.revocations else { return };
-    let (mut logged, mut reminded) = (ports.revocation_problems(), Instant::now());
+    let mut reminded = Instant::now();
     loop {
         sleep(RELOAD_INTERVAL).await;
         revocations.refresh().await;

@@ -226,6 +226,7 @@ mod tests {
             "tls_key",
             "tls_ca",
             "tls_crl",
+            "tls_crl_reset",
             "tls_peer_ca",
             "tls_peer_crl",
             "tls_peer_cert",

@@ -124,6 +124,7 @@ impl Default for Draft {
             data: PathBuf::from("holdfast-data"),
             data_key_file: None,
             ignore_foreign_data: false,
+            resets_revocations: false,
             peers: BTreeMap::new(),
             join: false,
             replace_wiped_after: None,

@@ -20,11 +20,13 @@ use super::listeners::{dry_run, look_up};
 use crate::config::{NodeConfig, existing_data, unknown_variables};
 use crate::encryption::{keyring_for, peek_meta};
 use crate::insecure_check::{self, Verdict};
-use crate::ports::{Ports, host_of, is_revocation_list};
+use crate::ports::{Ports, host_of, is_revocation_list, revoked_file};
 use crate::{jwt_keys, log_output};
 
 const RENEW_LIST: &str =
     "give the node a current list of each CA; `holdfast cert crl` creates or renews one";
+const RESTORE_REVOKED: &str = "copy the file from another member, or start the node once with \
+    --tls-crl-reset, which keeps only the revocations of the installed lists";
 
 /// How serious an [`Issue`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -129,7 +131,11 @@ pub fn check(config: &NodeConfig) -> Report {
     let show = "`holdfast cert show FILE` prints the contents of a certificate file";
     let ports = Ports::load(config)
         .inspect_err(|error| {
-            let hint = if is_revocation_list(config, &error.path) { RENEW_LIST } else { show };
+            let hint = match &error.path {
+                path if *path == revoked_file(config) => RESTORE_REVOKED,
+                path if is_revocation_list(config, path) => RENEW_LIST,
+                _ => show,
+            };
             add("certificate", Severity::Fatal, error.to_string(), hint);
         })
         .ok();
@@ -148,6 +154,7 @@ pub fn check(config: &NodeConfig) -> Report {
         }
     }
     issues.extend(ports.iter().flat_map(|ports| revocation_issues(ports, allows_invalid)));
+    issues.extend(reset_issue(config));
     issues.extend(data_key_issue(config));
     issues.extend(jwt_keys_issue(config));
     Report { issues, ports, is_new }
@@ -166,6 +173,17 @@ fn revocation_issues(ports: &Ports, allows_invalid: bool) -> Vec<Issue> {
         Issue { check: "revocation", severity, message, hint: hint.to_owned() }
     };
     ports.revocation_problems().into_iter().map(issue).collect()
+}
+
+fn reset_issue(config: &NodeConfig) -> Option<Issue> {
+    config.resets_revocations.then(|| Issue {
+        check: "revocation",
+        severity: Severity::Warning,
+        message: "with --tls-crl-reset, every start forgets the revocations that the installed \
+                  lists do not have"
+            .to_owned(),
+        hint: "remove the setting after one start".to_owned(),
+    })
 }
 
 fn jwt_keys_issue(config: &NodeConfig) -> Option<Issue> {

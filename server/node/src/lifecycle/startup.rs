@@ -133,6 +133,9 @@ impl Startup {
         let monitor = disk.monitor(&options);
         let opened = engine::open_with(disk, &path, options, identity, &mut loader)?;
         directory_monitor::start(monitor)?;
+        if let Some(revocations) = &self.ports.revocations {
+            revocations.persist()?;
+        }
         self.client_side.encryption.opened(opened.engine.meta());
         let report = &opened.recovered.report;
         if report.has_damage() {

@@ -7,8 +7,9 @@ use std::path::Path;
 use engine::Latencies;
 
 use super::etcd::ETCD_METRICS;
-use super::list::{METRICS, seconds};
+use super::list::seconds;
 use super::metric::{Kind, Metric};
+use super::text::native_metrics;
 
 const BEGIN: &str = "<!-- metrics: written by the tests -->\n";
 const END: &str = "<!-- end of metrics -->\n";
@@ -26,7 +27,7 @@ fn unit(metric: &Metric) -> &'static str {
 }
 
 /// A Markdown table with one row per metric.
-fn rows(metrics: &[Metric]) -> String {
+fn rows(metrics: impl IntoIterator<Item = &'static Metric>) -> String {
     let mut table =
         "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n".to_owned();
     for metric in metrics {
@@ -43,7 +44,7 @@ fn rows(metrics: &[Metric]) -> String {
 
 /// The tables of all metrics, and the histogram buckets.
 fn table() -> String {
-    let mut table = rows(METRICS);
+    let mut table = rows(native_metrics());
     let ends = (0..Latencies::BUCKETS).filter_map(Latencies::end_us);
     let ends: Vec<String> = ends.map(|us| seconds(us).to_string()).collect();
     write!(
@@ -72,13 +73,13 @@ fn documented_metrics_match_the_code() {
 /// name later would break dashboards.
 #[test]
 fn metric_names_follow_prometheus_conventions() {
-    for (at, metric) in METRICS.iter().enumerate() {
+    for (at, metric) in native_metrics().enumerate() {
         let name = metric.name;
         assert!(name.starts_with("holdfast_"), "{name}");
         assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
         assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
         assert!(metric.kind != Kind::Histogram || unit(metric) == "seconds", "{name}");
-        assert!(METRICS[..at].iter().all(|other| other.name != name), "{name} is there twice");
+        assert!(native_metrics().take(at).all(|other| other.name != name), "{name} is there twice");
     }
 }
 
@@ -102,7 +103,7 @@ fn alerts_dashboard_and_docs_use_only_existing_metrics() {
                     || metric.kind == Kind::Histogram
                         && name.strip_suffix("_bucket") == Some(metric.name)
             };
-            assert!(METRICS.iter().any(is_it), "{file}: there is no metric {name}");
+            assert!(native_metrics().any(is_it), "{file}: there is no metric {name}");
         }
     }
 }

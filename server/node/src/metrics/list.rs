@@ -1,4 +1,4 @@
-//! The list of all metrics: each one's name, help text and source.
+//! The main list of metrics: each one's name, help text and source.
 
 use protocol::{QuotaStatus, Role};
 use replica::{Availability, Counters, Report};
@@ -717,49 +717,6 @@ pub(crate) const METRICS: &[Metric] = &[
         read: |snapshot| {
             let due = u64::try_from(snapshot.node.certificate_expiry.renewal_seconds()).ok();
             samples(due.filter(|due| *due > 0), Sample::from)
-        },
-    },
-    Metric {
-        name: "holdfast_certificate_revoked",
-        kind: Kind::Gauge,
-        labels: &[],
-        help: "1 if a revocation list revokes one of this node's own certificates; only with such a list",
-        read: |snapshot| {
-            let ports = &snapshot.node.ports;
-            let is_revoked = ports.all_credentials().any(|it| it.revocation().is_some());
-            samples(ports.revocations.as_ref(), |_| Sample::from(u64::from(is_revoked)))
-        },
-    },
-    Metric {
-        name: "holdfast_crl_next_update_time_seconds",
-        kind: Kind::Gauge,
-        labels: &[],
-        help: "When the first revocation list in use becomes outdated, as Unix time",
-        read: |snapshot| {
-            let due = snapshot.revocation().and_then(|status| status.next_update);
-            samples(due, |due| Sample::from(u64::try_from(due).unwrap_or(0)))
-        },
-    },
-    Metric {
-        name: "holdfast_crl_reload_failed",
-        kind: Kind::Gauge,
-        labels: &[],
-        help: "1 while a previous revocation list stays in use because its file is faulty",
-        read: |snapshot| {
-            samples(snapshot.revocation(), |it| Sample::from(u64::from(it.has_failed_reload)))
-        },
-    },
-    Metric {
-        name: "holdfast_revoked_connections_total",
-        kind: Kind::Counter,
-        labels: &["action"],
-        help: "Connections with a revoked certificate: rejected in the handshake, or closed later",
-        read: |snapshot| {
-            let counts =
-                snapshot.revocation().map(|it| [("rejected", it.rejected), ("closed", it.closed)]);
-            samples(counts.into_iter().flatten(), |(action, count)| {
-                Sample::labelled([&action], count)
-            })
         },
     },
     Metric {

@@ -77,7 +77,7 @@ impl Snapshot {
         Snapshot { node, report, tree, is_ready, process: Process::sample(), free_bytes }
     }
 
-    /// The state of the revocation lists. `None` if no list is configured.
+    /// The state of the revocation lists. `None` without lists and remembered revocations.
     pub(crate) fn revocation(&self) -> Option<RevocationStatus> {
         self.node.ports.revocations.as_ref().map(Revocations::status)
     }

@@ -13,11 +13,17 @@ pub(crate) use prometheus_text::CONTENT_TYPE;
 use super::Snapshot;
 use super::etcd::ETCD_METRICS;
 use super::list::{METRICS, seconds};
-use super::metric::{Kind, Value};
+use super::metric::{Kind, Metric, Value};
+use super::revocation::REVOCATION_METRICS;
 
 /// Encodes all metrics of a snapshot. If the node serves etcd's API, etcd's metrics follow.
 pub(crate) fn text(snapshot: Snapshot, serves_etcd: bool) -> String {
     Scrape { snapshot, serves_etcd }.into_text()
+}
+
+/// The metrics of every node.
+pub(super) fn native_metrics() -> impl Iterator<Item = &'static Metric> {
+    METRICS.iter().chain(REVOCATION_METRICS)
 }
 
 #[derive(Debug)]
@@ -38,7 +44,7 @@ impl Scrape {
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
         let etcd_metrics = if self.serves_etcd { ETCD_METRICS } else { &[] };
-        for metric in METRICS.iter().chain(etcd_metrics) {
+        for metric in native_metrics().chain(etcd_metrics) {
             let samples = (metric.read)(&self.snapshot);
             if samples.is_empty() {
                 continue;

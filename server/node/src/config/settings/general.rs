@@ -112,9 +112,16 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "tls-crl",
         value_name: "FILE",
-        help: "Certificate revocation lists (PEM or DER). Every port that trusts their CA rejects \
-               the listed certificates and closes their connections [default: none]",
+        help: "Certificate revocation lists (PEM, DER or base64). Every port that trusts their CA \
+               rejects the listed certificates and closes their connections [default: none]",
         set: |draft, text| path(text).map(|file| draft.tls.crl = Some(file)),
+    },
+    Setting {
+        flag: "tls-crl-reset",
+        value_name: "",
+        help: "At startup, forget the revocations that the installed lists do not have. Set this \
+               for one start only",
+        set: |draft, text| switch(text).map(|is_set| draft.config.resets_revocations = is_set),
     },
     Setting {
         flag: "tls-peer-ca",
