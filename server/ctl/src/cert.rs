@@ -9,7 +9,7 @@ use support::clock::Clock;
 
 use self::authority::Authority;
 use self::issue::{Files, Subject};
-use self::revoke::{Serial, Updated, parse_serial};
+use self::revoke::{Serial, Targets, Updated, parse_serial};
 use crate::date::utc;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
@@ -17,13 +17,15 @@ use crate::shell::word;
 
 mod authority;
 mod issue;
+mod record;
 mod revoke;
 
 const LONG_ABOUT: &str = "\
 Create and inspect certificates for TLS and mutual TLS (mTLS).
 
 First create a certificate authority (CA), then issue one certificate for each node and each \
-user. You can also use an existing CA. All files are in PEM format.
+user. You can also use an existing CA. All files are in PEM format. The directory issued/ beside \
+the CA gets a copy of each certificate, so that you can revoke it after it was replaced.
 
 Keep ca.key secret and off the nodes: it can issue a certificate for any user or node. Nodes and \
 clients need only ca.crt and their own certificate and private key. Nodes and clients reload \
@@ -35,8 +37,9 @@ Examples:
   holdfast cert node db1 10.0.0.1   create db1.crt and db1.key, for --tls-cert and --tls-key
   holdfast cert user admin          create admin.crt and admin.key, for --cert and --key
   holdfast cert show admin.crt      show the names, the issuer and the expiry date
-  holdfast cert revoke admin.crt    add the certificate to ca.crl, for --tls-crl
-  holdfast cert crl                 create an empty ca.crl, or renew it
+  holdfast cert crl                 create an empty ca.crl for --tls-crl, or renew it
+  holdfast cert revoke admin.crt    add the certificate to ca.crl
+  holdfast cert revoke --user app   add all certificates of the user app to ca.crl
   holdfast serve --listen 10.0.0.1:7400 --tls-cert db1.crt --tls-key db1.key --tls-ca ca.crt
   holdfast status --endpoints 10.0.0.1:7400 --cacert ca.crt --cert admin.crt --key admin.key";
 
@@ -78,8 +81,11 @@ enum Command {
     /// Revoke certificates: add them to ca.crl, the revocation list for --tls-crl
     Revoke {
         /// The certificate files
-        #[arg(value_name = "FILE", required_unless_present = "serial")]
+        #[arg(value_name = "FILE", required_unless_present_any = ["serial", "user"])]
         files: Vec<PathBuf>,
+        /// Revoke every certificate that this directory has issued to the user; may be repeated
+        #[arg(long, value_name = "NAME")]
+        user: Vec<String>,
         /// The serial number of a certificate, as `cert show` prints it; may be repeated
         #[arg(long, value_name = "HEX", value_parser = parse_serial)]
         serial: Vec<Serial>,
@@ -150,8 +156,10 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         Command::User { name, issue } => {
             (sign(&Subject::User(name.clone()), &name, &issue)?, issue.place.output)
         }
-        Command::Revoke { files, serial, list } => return update_list(&files, serial, &list),
-        Command::Crl { list } => return update_list(&[], Vec::new(), &list),
+        Command::Revoke { files, user, serial, list } => {
+            return update_list(Targets { files, users: user, serials: serial }, &list);
+        }
+        Command::Crl { list } => return update_list(Targets::default(), &list),
         Command::Show { file, output } => return show(&file, output.format),
     };
     let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());
@@ -173,12 +181,19 @@ fn sign(kind: &Subject, name: &str, options: &IssueArgs) -> Result<Files, Failur
         }
         None => {}
     }
-    issued.write(&place.dir, name, place.force)
+    let files = issued.write(&place.dir, name, place.force)?;
+    if let Some(copy) = &files.replaced {
+        warn(format_args!(
+            "the replaced certificate stays valid until it expires or is revoked; its copy is {}",
+            word(copy.display())
+        ));
+    }
+    Ok(files)
 }
 
-fn update_list(files: &[PathBuf], serials: Vec<Serial>, list: &ListArgs) -> Result<Exit, Failure> {
+fn update_list(targets: Targets, list: &ListArgs) -> Result<Exit, Failure> {
     let Updated { path, serials, repeated, next_update } =
-        revoke::update(&list.dir, files, serials, list.days)?;
+        revoke::update(&list.dir, targets, list.days)?;
     for serial in repeated {
         warn(format_args!("serial number {serial} was already revoked"));
     }

@@ -13,8 +13,10 @@ use rcgen::{
 };
 use support::certificates::USER_SCHEME;
 use support::clock::Clock;
+use tls::CertificateDer;
 
 use super::authority::{Authority, pem};
+use super::record;
 use crate::outcome::Failure;
 
 /// How far a new certificate is backdated, so that it is valid on a machine whose clock is behind.
@@ -35,6 +37,8 @@ pub(super) enum Subject {
 pub(super) struct Issued {
     cert: String,
     key: String,
+    /// The certificate for the CA's record. `None` for the CA's own certificate.
+    der: Option<CertificateDer<'static>>,
     /// The reason why the certificate fails verification, if it does.
     pub(super) defect: Option<String>,
 }
@@ -43,6 +47,8 @@ pub(super) struct Issued {
 pub(super) struct Files {
     pub(super) cert: PathBuf,
     pub(super) key: PathBuf,
+    /// The CA's copy of the certificate that `cert` held before.
+    pub(super) replaced: Option<PathBuf>,
 }
 
 /// Creates a self-signed CA certificate and its key.
@@ -52,7 +58,7 @@ pub(super) fn authority(days: u32) -> Result<Issued, Failure> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let cert = params.self_signed(&key).map_err(failed)?;
-    let issued = Issued { cert: cert.pem(), key: key.serialize_pem(), defect: None };
+    let issued = Issued { cert: cert.pem(), key: key.serialize_pem(), der: None, defect: None };
     // Test the new CA: sign a trial certificate and check that it passes verification.
     let trial = sign(&Authority::new(cert.into(), key), &Subject::User("trial".to_owned()), 1)?;
     trial.defect.map_or(Ok(issued), |defect| Err(Failure::failed(defect)))
@@ -101,7 +107,12 @@ fn sign_with(ca: &Authority, kind: &Subject, days: u32, added: &[&str]) -> Resul
     };
     let rejection = verified.err().map(|why| format!("the new certificate {why}"));
     let defect = ca.defect().map(str::to_owned).or(rejection);
-    Ok(Issued { cert: pem("CERTIFICATE", &cert), key: key.serialize_pem(), defect })
+    Ok(Issued {
+        cert: pem("CERTIFICATE", &cert),
+        key: key.serialize_pem(),
+        der: Some(cert),
+        defect,
+    })
 }
 
 fn params(days: u32, name: &str) -> Result<CertificateParams, Failure> {
@@ -143,15 +154,16 @@ fn failed(error: rcgen::Error) -> Failure {
 }
 
 impl Issued {
-    /// Writes `NAME.crt` and `NAME.key`. Only the owner can read the key file.
+    /// Records the certificate, and writes `NAME.crt` and `NAME.key`. Only the owner can read the
+    /// key file.
     pub(super) fn write(&self, dir: &Path, name: &str, force: bool) -> Result<Files, Failure> {
         let is_allowed =
             |letter: char| !letter.is_control() && !letter.is_whitespace() && letter != '/';
         if name.is_empty() || name.starts_with(['.', '-']) || !name.chars().all(is_allowed) {
             return Err(invalid_name(name));
         }
-        let files =
-            Files { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) };
+        let [cert, key] = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
+        let mut files = Files { cert, key, replaced: None };
         let existing = [&files.cert, &files.key].into_iter().find(|file| file.exists());
         if let Some(existing) = existing.filter(|_| !force) {
             let consequence = if name == "ca" {
@@ -165,6 +177,12 @@ impl Issued {
         if !dir.exists() {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
             made.map_err(|error| Failure::failed(format!("{}: {error}", dir.display())))?;
+        }
+        if let Some(der) = &self.der {
+            // An earlier release may have issued the previous certificate without a record.
+            let previous = tls::certificates(&files.cert).ok();
+            files.replaced = previous.map(|it| record::add(dir, name, &it[0])).transpose()?;
+            record::add(dir, name, der)?;
         }
         for (path, text, mode) in [(&files.key, &self.key, 0o600), (&files.cert, &self.cert, 0o644)]
         {

@@ -1,22 +1,26 @@
 //! Creates, extends and renews `ca.crl`, the CA's certificate revocation list.
 //!
-//! The file is the only record of revocations, so a file that cannot be verified is never replaced.
+//! The file is the CA's only record of revocations. So a file that cannot be verified is never
+//! replaced, and only `cert crl` creates a missing one.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use data_encoding::HEXUPPER_PERMISSIVE;
-use rcgen::{CertificateRevocationListParams, RevokedCertParams, SerialNumber, date_time_ymd};
+use rcgen::{
+    CertificateRevocationListParams, RevocationReason, RevokedCertParams, SerialNumber,
+    date_time_ymd,
+};
 use support::clock::Clock;
 use time::OffsetDateTime;
 use tls::{RevocationList, format_serial};
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, ReasonCode};
 
 use super::authority::{Authority, parse, pem};
 use super::issue::{BACKDATE, DAY};
+use super::record::{self, io_failure, replace_public};
 use crate::outcome::Failure;
 
 /// The maximum length of a serial number in RFC 5280.
@@ -25,6 +29,14 @@ const SERIAL_BYTES_MAX: usize = 20;
 /// The big-endian bytes of a serial number.
 #[derive(Clone, Debug)]
 pub(super) struct Serial(Vec<u8>);
+
+/// The certificates to revoke. Empty for a renewal of the list.
+#[derive(Default)]
+pub(super) struct Targets {
+    pub(super) files: Vec<PathBuf>,
+    pub(super) users: Vec<String>,
+    pub(super) serials: Vec<Serial>,
+}
 
 /// The list that [`update`] has written.
 pub(super) struct Updated {
@@ -46,31 +58,40 @@ pub(super) fn parse_serial(text: &str) -> Result<Serial, String> {
     serial.ok_or_else(|| format!("expected 1 to {} hexadecimal digits", 2 * SERIAL_BYTES_MAX))
 }
 
-/// Adds the certificates in `files` and the `serials` to `ca.crl` in `dir`, and signs the list for
-/// another `days`.
-pub(super) fn update(
-    dir: &Path,
-    files: &[PathBuf],
-    mut serials: Vec<Serial>,
-    days: u32,
-) -> Result<Updated, Failure> {
+/// Adds the `targets` to `ca.crl` in `dir`, and signs the list for another `days`.
+pub(super) fn update(dir: &Path, targets: Targets, days: u32) -> Result<Updated, Failure> {
+    let Targets { mut files, users, mut serials } = targets;
     let ca = Authority::read(dir)?;
-    for file in files {
+    for user in &users {
+        files.extend(record::of_user(dir, user, &ca)?);
+    }
+    for file in &files {
         serials.extend(serials_in(file, &ca, dir)?);
     }
     // Concurrent commands must not overwrite each other's entries.
     let directory = File::open(dir).and_then(|directory| directory.lock().map(|()| directory));
     let directory = directory.map_err(|error| io_failure(dir, &error))?;
     let path = dir.join("ca.crl");
-    let (mut entries, number) = read(&path, &ca)?;
+    let (mut entries, number) = match path.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && serials.is_empty() => {
+            (Vec::new(), 0)
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(Failure::failed(format!("{} does not exist", path.display())).hint(
+                "a new list would lack the earlier revocations, so copy the current list from a \
+                 node; if this CA has never had one, create it with `holdfast cert crl`",
+            ));
+        }
+        _ => read(&path, &ca)?,
+    };
     let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(Clock::start().wall_ms());
     let mut repeated = Vec::new();
     for Serial(serial) in serials {
         let text = format_serial(&serial);
-        if entries.iter().any(|entry| serial_of(entry) == text) {
-            repeated.push(text);
-        } else {
-            entries.push(entry(&serial, now));
+        match entries.iter_mut().find(|entry| serial_of(entry) == text) {
+            Some(held) if held.reason_code.is_some() => *held = entry(&serial, now),
+            Some(_) => repeated.push(text),
+            None => entries.push(entry(&serial, now)),
         }
     }
     let (serials, next_update) = (entries.iter().map(serial_of).collect(), now + DAY * days);
@@ -87,7 +108,7 @@ pub(super) fn update(
     if !RevocationList::parse(&der).map_err(failed)?[0].is_signed_by(&ca.certificate) {
         return Err(failed("ca.key is not the key of any certificate in ca.crt".to_owned()));
     }
-    let written = replace(&path, &pem("X509 CRL", &der)).and_then(|()| directory.sync_all());
+    let written = replace_public(&path, &pem("X509 CRL", &der)).and_then(|()| directory.sync_all());
     written.map_err(|error| io_failure(&path, &error))?;
     Ok(Updated { path, serials, repeated, next_update: next_update.unix_timestamp() })
 }
@@ -121,13 +142,10 @@ fn serials_in(file: &Path, ca: &Authority, dir: &Path) -> Result<Vec<Serial>, Fa
 /// Returns the entries and the number of the existing list.
 fn read(path: &Path, ca: &Authority) -> Result<(Vec<RevokedCertParams>, u64), Failure> {
     let (mut entries, mut number) = (Vec::new(), 0);
-    if path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        return Ok((entries, number));
-    }
     let failed = |why: &str| {
         Failure::failed(format!("{}: {why}", path.display())).hint(
             "nothing was written; restore the file from a node, and keep only this CA's list in \
-             it. Moving it away starts an empty list, which undoes all earlier revocations",
+             it. A new list would lack all earlier revocations",
         )
     };
     for list in RevocationList::read(path).map_err(|error| failed(&error.problem))? {
@@ -137,8 +155,15 @@ fn read(path: &Path, ca: &Authority) -> Result<(Vec<RevokedCertParams>, u64), Fa
         let (_, list) = CertificateRevocationList::from_der(list.der())
             .map_err(|_| failed("the list is malformed"))?;
         number = number.max(list.crl_number().and_then(|it| u64::try_from(it).ok()).unwrap_or(0));
-        let revoked = list.iter_revoked_certificates();
-        entries.extend(revoked.map(|it| entry(it.raw_serial(), it.revocation_date.to_datetime())));
+        for revoked in list.iter_revoked_certificates() {
+            // Without its reason, a hold would become permanent on the nodes.
+            let is_held =
+                revoked.reason_code().is_some_and(|it| it.1 == ReasonCode::CertificateHold);
+            entries.push(RevokedCertParams {
+                reason_code: is_held.then_some(RevocationReason::CertificateHold),
+                ..entry(revoked.raw_serial(), revoked.revocation_date.to_datetime())
+            });
+        }
     }
     Ok((entries, number))
 }
@@ -150,21 +175,4 @@ fn entry(serial: &[u8], revocation_time: OffsetDateTime) -> RevokedCertParams {
 
 fn serial_of(entry: &RevokedCertParams) -> String {
     format_serial(entry.serial_number.as_ref())
-}
-
-/// Replaces `path`, or the target of that symlink, so that a node never reads a partial file.
-#[expect(clippy::disallowed_methods, reason = "the caller syncs the directory")]
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let temporary = path.with_added_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    // The list is public, and nodes run as another user.
-    file.set_permissions(fs::Permissions::from_mode(0o644))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
-}
-
-fn io_failure(path: &Path, error: &io::Error) -> Failure {
-    Failure::failed(format!("{}: {error}", path.display()))
 }

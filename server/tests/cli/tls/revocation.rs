@@ -317,7 +317,8 @@ fn list_that_would_have_no_effect_is_an_error_or_a_warning() {
         check(&format!("{tls} --tls-crl ca.crl {listen} --{api}-tls-ca {own_ca}"))
             .expect(0, &[&format!("{own_ca}: no revocation list is loaded")]);
     }
-    check(&format!("{tls} {}", list_flag("tls-crl", &other))).expect(2, &["invalid signature"]);
+    check(&format!("{tls} {}", list_flag("tls-crl", &other)))
+        .expect(0, &["not signed by a trusted CA"]);
     check(&format!("{tls} --tls-crl missing.crl")).expect(2, &["missing.crl: No such file"]);
 }
 
@@ -326,7 +327,6 @@ fn cert_revoke_extends_the_list_once_per_certificate() {
     let files = authority();
     let serials = |line: &str| cert(&files, &format!("{line} -o json")).json()["serials"].clone();
     let [leaked, node] = ["leaked", "node"].map(|name| serial(&files, name));
-    fs::remove_file(files.0.path("ca.crl")).unwrap();
     assert_eq!(cert(&files, "revoke leaked.crt").expect(0, &[]).text(), "./ca.crl\n");
     cert(&files, "revoke leaked.crt").expect(0, &["was already revoked"]);
     assert_eq!(serials("crl"), serde_json::json!([leaked]));
@@ -335,7 +335,7 @@ fn cert_revoke_extends_the_list_once_per_certificate() {
     assert_eq!(serials("revoke node.crt --serial 80"), serials("crl"));
     if require(OPENSSL) {
         let shown = openssl(&files, "crl -in ca.crl -CAfile ca.crt -text -crlnumber");
-        assert_contains(shown.expect(0, &["verify OK"]).text(), &[&leaked, &node, "=0x06"]);
+        assert_contains(shown.expect(0, &["verify OK"]).text(), &[&leaked, &node, "=0x07"]);
         let verify = "verify -crl_check -CRLfile ca.crl -CAfile ca.crt";
         openssl(&files, &format!("{verify} admin.crt")).expect(0, &[]);
         openssl(&files, &format!("{verify} leaked.crt")).expect(2, &["certificate revoked"]);
@@ -361,7 +361,7 @@ fn failed_cert_revoke_leaves_the_list_unchanged() {
     fails("revoke admin.crt", 1, "malformed or incomplete");
     files.0.write("ca.crl", other.0.read("ca.crl"));
     fails("crl", 1, "another CA has signed it");
-    fails("revoke admin.crt", 1, "undoes all earlier revocations");
+    fails("revoke admin.crt", 1, "would lack all earlier revocations");
     files.0.write("ca.crl", list);
     files.0.write("ca.key", other.0.read("ca.key"));
     fails("crl", 1, "ca.key is not the key");
@@ -370,6 +370,7 @@ fn failed_cert_revoke_leaves_the_list_unchanged() {
 #[test]
 fn concurrent_revocations_of_certificates_with_one_name_are_all_kept() {
     let (files, mut serials) = (Certificates::new(), BTreeSet::new());
+    files.issue("crl");
     for _ in 0..8 {
         files.issue("user admin --force");
         assert!(serials.insert(serial(&files, "admin")), "serial numbers are distinct");
@@ -383,4 +384,114 @@ fn concurrent_revocations_of_certificates_with_one_name_are_all_kept() {
         RevocationList::read(&files.0.root().join("ca.crl")).unwrap();
     }
     assert_eq!(cert(&files, "crl -o json").json()["serials"].as_array().unwrap().len(), 8);
+}
+
+/// Regression test: in a directory without the list, `cert revoke` silently started a new one.
+#[test]
+fn cert_revoke_does_not_start_a_list() {
+    let files = Certificates::new();
+    cert(&files, "revoke node.crt").expect(1, &["ca.crl does not exist", "holdfast cert crl"]);
+    assert!(!files.0.root().join("ca.crl").exists());
+}
+
+/// Regression test: `--force` overwrote the only record of a certificate that was still valid.
+#[test]
+fn all_certificates_of_a_user_are_revoked_by_name() {
+    let (files, mut serials) = (Certificates::new(), BTreeSet::new());
+    let revoke = |name| {
+        let list = cert(&files, &format!("revoke --user {name} -o json")).json();
+        serde_json::from_value::<BTreeSet<String>>(list["serials"].clone()).unwrap()
+    };
+    files.issue("user alice");
+    files.issue("ca --force");
+    files.issue("crl");
+    // Neither the certificate of the previous CA nor that of a node belongs to the user.
+    files.issue("node alice --force");
+    cert(&files, "revoke --user alice").expect(1, &["no certificate of the user `alice`"]);
+    files.issue("user bob");
+    for _ in 0..2 {
+        let copy = format!("issued/alice/{}.crt", serial(&files, "alice"));
+        cert(&files, "user alice --force").expect(0, &["stays valid", &copy]);
+        serials.insert(serial(&files, "alice"));
+    }
+    fs::remove_file(files.0.path("alice.crt")).unwrap();
+    assert_eq!(revoke("alice"), serials);
+    // A directory of an earlier release has no record.
+    fs::remove_dir_all(files.0.path("issued")).unwrap();
+    serials.insert(serial(&files, "bob"));
+    files.issue("user bob --force");
+    serials.insert(serial(&files, "bob"));
+    assert_eq!(revoke("bob"), serials);
+}
+
+/// Regression test: a renewal dropped the reason, which makes a hold permanent.
+#[test]
+fn renewal_keeps_a_hold_and_cert_revoke_makes_it_permanent() {
+    if !require(OPENSSL) {
+        return;
+    }
+    let files = authority();
+    files.0.write("index", "");
+    files.0.write("ca.cnf", "[ca]\ndefault_ca=test\n[test]\ndatabase=index\ndefault_md=sha256\n");
+    for action in ["-revoke leaked.crt -crl_reason certificateHold", "-gencrl -out ca.crl"] {
+        let line = format!("ca -config ca.cnf -cert ca.crt -keyfile ca.key -crldays 1 {action}");
+        openssl(&files, &line).expect(0, &[]);
+    }
+    for (line, is_held) in [("crl", true), ("revoke leaked.crt", false)] {
+        files.issue(line);
+        let shown = openssl(&files, "crl -in ca.crl -text");
+        assert_eq!(shown.text().contains("Certificate Hold"), is_held, "{line}");
+    }
+}
+
+/// Regression test: a restart with an older list admitted a revoked certificate, and no metric
+/// showed that a node lacked a revocation.
+#[test]
+fn revocation_survives_restarts_until_the_operator_resets_it() {
+    let files = authority();
+    let (empty, list) = (files.0.read("ca.crl"), list_flag("tls-crl", &files));
+    let mut cluster = Cluster::new(layout(1).flags(files.of_node()));
+    let restart = |cluster: &mut Cluster, flags: &[&str], code| {
+        cluster.kill_all();
+        cluster.start_with(1, flags);
+        cluster.wait_until_ready(1);
+        let mut put = cluster.client(1, &words("put a 1 --timeout 60s"));
+        let why: &[_] = if code == 0 { &[] } else { &["it was revoked"] };
+        run(put.args(files.of_client("leaked"))).expect(code, why);
+        assert_eq!(cluster.has_metric(1, "holdfast_crl_revoked_checksum 0"), code == 0);
+    };
+    let saved = cluster.data(1).join("REVOKED");
+    restart(&mut cluster, &[&list], 0);
+    files.issue("revoke leaked.crt");
+    cluster.wait_for_metric(1, "holdfast_crl_revoked_certificates 1");
+    wait::until("the revocation is saved", || saved.exists());
+    files.0.write("ca.crl", empty);
+    restart(&mut cluster, &[&list], 1);
+    cluster.wait_for_log(1, "no installed list names 1 of the revoked certificates");
+    restart(&mut cluster, &[], 1);
+
+    cluster.kill_all();
+    fs::write(&saved, &fs::read(&saved).unwrap()[1..]).unwrap();
+    run(&mut cluster.serve(1, &[&list])).expect(2, &["REVOKED", "corrupt", "--tls-crl-reset"]);
+    restart(&mut cluster, &[&list, "--tls-crl-reset"], 0);
+    restart(&mut cluster, &[], 0);
+}
+
+#[test]
+fn node_that_cannot_save_a_revocation_applies_it_and_keeps_serving() {
+    let files = authority();
+    let layout = layout(1).flags(files.of_node()).flags([list_flag("tls-crl", &files)]);
+    let cluster = Cluster::start(layout);
+    let obstacle = cluster.data(1).join("REVOKED.tmp");
+    fs::create_dir(&obstacle).unwrap();
+    files.issue("revoke leaked.crt");
+    cluster.wait_for_metric(1, "holdfast_crl_save_failed 1");
+    cluster.wait_for_log(1, "cannot save the revocations");
+    for (name, code) in [("leaked", 1), ("admin", 0)] {
+        let mut put = cluster.client(1, &words("put a 1 --timeout 60s"));
+        run(put.args(files.of_client(name))).expect(code, &[]);
+    }
+    fs::remove_dir(obstacle).unwrap();
+    cluster.wait_for_metric(1, "holdfast_crl_save_failed 0");
+    assert!(cluster.data(1).join("REVOKED").exists());
 }
