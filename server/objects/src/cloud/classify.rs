@@ -19,6 +19,7 @@ pub(super) const CA_HINT: &str =
 /// Converts the error of a request for `url`.
 pub(super) fn error(url: String, error: &object_store::Error) -> Error {
     let (text, cause) = (error.to_string(), root_cause(error));
+    let text = batch_response(&text).unwrap_or(text);
     let Some((status, response)) = response(&text) else {
         let (problem, hint) = if text.contains("redirect without LOCATION") {
             ("the bucket is in another region".to_owned(), Some(REGION_HINT))
@@ -79,6 +80,14 @@ pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 fn response(text: &str) -> Option<(u16, &str)> {
     let (_, response) = text.split_once(STATUS_MARKER)?;
     Some((response.get(..3)?.parse().ok()?, response))
+}
+
+/// Rewrites the error of one part of an Azure batch request like that of a whole request. Azure
+/// deletes objects in batches, which succeed even if their parts fail.
+fn batch_response(text: &str) -> Option<String> {
+    let (_, part) = text.split_once("Bulk delete request ")?;
+    let (before, status) = part.strip_suffix(')')?.rsplit_once(" (code: ")?;
+    Some(format!("{STATUS_MARKER}{status} {}", before.rsplit_once(": ")?.1))
 }
 
 /// Returns the text of the first XML element with this name.

@@ -126,8 +126,8 @@ impl Setup<'_> {
                 builder = builder.with_config(key, value);
             }
         }
-        let lacks_keys = !has_credentials(&builder) && !self.options.instance_credentials;
-        if let Some(setting) = profile.unsupported().filter(|_| lacks_keys) {
+        // The instance's role must not stand in for the identity that the profile names.
+        if let Some(setting) = profile.unsupported().filter(|_| !has_credentials(&builder)) {
             let problem = format!("the AWS profile uses `{setting}`, which is not supported");
             return Err(self.invalid(problem, Some(PROFILE_HINT)));
         }

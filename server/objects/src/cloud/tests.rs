@@ -344,6 +344,33 @@ fn aws_profile_supplies_the_region_and_the_endpoint_or_names_what_is_unsupported
     }
 }
 
+/// Regression: with `--instance-credentials`, the instance's role replaced that of the profile.
+#[test]
+fn aws_profile_with_a_role_is_refused_even_with_instance_credentials() {
+    let (_file, variable) = credentials_file("[default]\nrole_arn = backup\n");
+    let options = Options { instance_credentials: true, ..Options::default() };
+    let error = open(URLS[0], &options, &variable).unwrap_err();
+    assert!(error.to_string().contains("`role_arn`"), "{error}");
+}
+
+/// Regression: a forbidden delete counted as an outage, because its status is inside the response.
+#[test]
+fn azure_delete_is_classified_by_its_status_within_the_batch() {
+    for (status, expected) in [(403, "denied access"), (409, "rejected"), (503, "unavailable")] {
+        let body = format!(
+            "--b\r\nContent-Type: application/http\r\nContent-ID: 0\r\n\r\n\
+             HTTP/1.1 {status} Why\r\nContent-Length: 0\r\n\r\n\r\n--b--\r\n"
+        );
+        let kind = "Content-Type: multipart/mixed; boundary=b";
+        let server =
+            Server::start(move |_| Some(format!("{}{kind}\r\n\r\n{body}", head(202, body.len()))));
+        let error = server.store(URLS[2]).delete("name").unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains(expected) && text.contains("Why"), "{text}");
+        assert_eq!(error.is_transient(), status == 503, "{text}");
+    }
+}
+
 /// Regression: a connection string gave "no credentials were found".
 #[test]
 fn azure_connection_string_supplies_the_account_the_key_and_the_endpoint() {
