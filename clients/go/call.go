@@ -5,6 +5,7 @@ package holdfast
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"holdfast.invalid/holdfast/internal/wire"
@@ -20,6 +21,12 @@ const (
 	idempotent
 	// unrepeatable requests could take effect twice.
 	unrepeatable
+)
+
+// The values of operation.outlasts. A login fails between the two steps of a rotation.
+var (
+	loginGap           = []Code{ErrUnauthenticated}
+	loginGapOrShortage = []Code{ErrUnauthenticated, ErrResourceExhausted}
 )
 
 // An operation is a request and the rules for sending it.
@@ -40,8 +47,8 @@ type operation struct {
 	urgent bool
 	// unlimited calls have no default timeout.
 	unlimited bool
-	// persistent calls also retry the errors that an operator can repair, such as a full disk.
-	persistent bool
+	// outlasts has the final errors that the call retries, because an operator may repair them.
+	outlasts []Code
 	// detached calls end with their context only until they have a sequence number.
 	detached bool
 	// stream receives the frames that follow the reply.
@@ -194,7 +201,8 @@ func (c *call) run(ctx context.Context) *Error {
 	}
 	for {
 		err := c.try(ctx)
-		if err == nil || !c.persistent || err.Code.permanent() || !sleep(c.scope, reconnectBackoffMax) {
+		if err == nil || !slices.Contains(c.outlasts, err.Code) ||
+			!sleep(c.scope, reconnectBackoffMax) || c.interrupted(ctx) {
 			return err
 		}
 	}

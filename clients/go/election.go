@@ -5,6 +5,7 @@ package holdfast
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -83,7 +84,8 @@ func (l *Leadership) proclaim(ctx context.Context, put Op) error {
 }
 
 // Resign deletes the published value, and lets the next candidate lead. Like [Lock.Release], it
-// continues in the background if ctx ends.
+// continues in the background if ctx ends. If the deletion fails, Resign still releases the lock,
+// and returns that error.
 func (l *Leadership) Resign(ctx context.Context) error {
 	return l.lock.session.client.await(ctx, l.startResign(), "the resignation")
 }
@@ -99,20 +101,22 @@ func (l *Leadership) startResign() *task {
 	return l.resigning
 }
 
+// resign releases the lock even if the deletion fails, because only the lock blocks the election.
 func (l *Leadership) resign() error {
-	key := Key(electionKey(l.lock.name))
-	isOwn := If(l.Held()).Else(Require(ModRevision(key, Equal, l.revision)))
-	op := l.lock.session.controlCall(txnRequest{isOwn, OpDelete(key)}, shareRelease)
-	op.persistent = true
+	s, key := l.lock.session, Key(electionKey(l.lock.name))
+	op := s.controlCall(txnRequest{Require(l.Held()), OpDelete(key)}, shareRelease)
+	op.outlasts = loginGap
 	_, err := do(context.Background(), op, decodeTxnDone)
-	l.lock.session.sequences.addLocks(-1)
+	if errors.Is(err, ErrNotHolder) {
+		// The lock was revoked. This condition needs the permission to read the key, which a
+		// candidate may lack. It also makes the request idempotent without a sequence number.
+		op = s.client.sessionCall(txnRequest{Require(ModRevision(key, Equal, l.revision)), OpDelete(key)})
+		_, _ = do(context.Background(), op, decodeTxnDone)
+	}
+	s.sequences.addLocks(-1)
 	release := l.lock.startRelease()
 	<-release.done
-	if err == nil || errors.Is(err, ErrConditionFailed) {
-		// If the key belongs to a successor, the release reports the loss of the lock.
-		return release.err
-	}
-	return err
+	return cmp.Or(err, release.err)
 }
 
 // enqueue runs a change after all earlier ones. It requires the mutex.

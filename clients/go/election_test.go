@@ -11,11 +11,13 @@ import (
 	"holdfast.invalid/holdfast/internal/wire"
 )
 
+func answerTxn(r fakeRequest) {
+	r.send(wire.TransactionDone, func(e *wire.Encoder) { e.Uint64(12); e.Len(0) })
+}
+
 // leadWithFullWindow wins elections, and then fills the session's window behind a waiting acquire.
 func leadWithFullWindow(t *testing.T, n *fakeNode, elections int) (terms []*Leadership) {
-	n.handle(wire.Transaction, func(r fakeRequest) {
-		r.send(wire.TransactionDone, func(e *wire.Encoder) { e.Uint64(12); e.Len(0) })
-	})
+	n.handle(wire.Transaction, answerTxn)
 	session := must(n.client.NewSession(t.Context()))
 	for i := range elections {
 		terms = append(terms, must(session.Campaign(t.Context(), fmt.Sprint(i), nil)))
@@ -61,5 +63,26 @@ func TestEveryLeaderCanResignWhileTheWindowIsFull(t *testing.T) {
 		if group.Wait(); n.count(wire.LockRelease) != elections {
 			t.Errorf("%d of %d locks were released", n.count(wire.LockRelease), elections)
 		}
+	})
+}
+
+// Resign retried the deletion of the key without end, so the session kept the lock.
+func TestResignReleasesTheLockAlthoughTheDeletionFails(t *testing.T) {
+	for _, code := range []Code{ErrPermissionDenied, ErrResourceExhausted, ErrInternal} {
+		withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+			n.handle(wire.Transaction, inTurn(answerTxn, refuseWith(code, 0)))
+			term := must(must(n.client.NewSession(t.Context())).Campaign(t.Context(), "chief", nil))
+			if wantError(t, term.Resign(t.Context()), code, NotDone); n.count(wire.LockRelease) != 1 {
+				t.Errorf("%v: %d releases were sent", code, n.count(wire.LockRelease))
+			}
+		})
+	}
+}
+
+// A release retried a final error without end, and its caller got a timeout.
+func TestReleaseReportsAFinalError(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.LockRelease, inTurn(refuseWith(ErrUnauthenticated, 0), refuseWith(ErrPermissionDenied, 0)))
+		wantError(t, must(n.client.Lock(t.Context(), "lock")).Release(t.Context()), ErrPermissionDenied, NotDone)
 	})
 }

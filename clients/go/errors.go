@@ -167,11 +167,6 @@ func (c Code) fromLog() bool {
 	return false
 }
 
-// permanent reports whether the same request would fail again, whatever an operator repairs.
-func (c Code) permanent() bool {
-	return c == ErrBadRequest || c == ErrTooLarge || ErrSessionUnknown <= c && c < ErrInternal
-}
-
 func (c Code) endsSession() bool { return c == ErrSessionUnknown || c == ErrSessionExpired }
 
 // notDone returns an error for a request that had no effect.

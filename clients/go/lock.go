@@ -193,7 +193,7 @@ func (s *Session) acquire(ctx context.Context, claim claimRequest) (*Lock, error
 func (s *Session) withdraw(l *lane, claim claimRequest, sequence uint64) bool {
 	claim.until = time.Now()
 	op := s.controlCall(claim, shareAcquire)
-	op.lane, op.sequence, op.urgent, op.persistent = l, sequence, true, true
+	op.lane, op.sequence, op.urgent, op.outlasts = l, sequence, true, loginGapOrShortage
 	result, _ := do(context.Background(), op, decodeGrant)
 	if result.granted {
 		s.newLock(claim.names[0], result.token).startRelease()
@@ -246,7 +246,7 @@ func (l *Lock) startRelease() *task {
 		s.checkExpiry()
 		l.cancel(closedError("the lock is released"))
 		op := s.controlCall(releaseRequest{l.name, l.token}, shareRelease)
-		op.lane, op.urgent, op.persistent = s.client.cleanupLane(), true, true
+		op.lane, op.urgent, op.outlasts = s.client.cleanupLane(), true, loginGapOrShortage
 		l.releasing = startTask(func() error {
 			_, err := do(context.Background(), op, decodeLockReleased)
 			if s.sequences.addLocks(-1); l.ownsSession {
