@@ -30,8 +30,6 @@ type conn struct {
 	relays atomic.Bool
 	// queueDelay is how long a new call would wait in the queue, in nanoseconds.
 	queueDelay atomic.Int64
-	// overload is the latest period in which new calls were rejected, or nil.
-	overload atomic.Pointer[overload]
 	// rejectionsLeft is how many new calls may still be rejected.
 	rejectionsLeft atomic.Int64
 	// closedAt is nil while the connection is open.

@@ -1,35 +1,18 @@
 package holdfast
 
-// This file rejects new calls while the queue is too long. Each waiting call is a goroutine, and
-// enough of them take the cores from the calls that could succeed. A rejection needs no mutex and
-// little stack, because an overloaded process may reject more calls than it completes.
-//
-//	Expected wait in the queue                  A new call
-//	over 3/4 of its timeout                     is rejected, and begins an overload
-//	over 1/32 of its timeout, in an overload    is rejected, and extends the overload
-//	less                                        joins the queue
-//
-// A long queue absorbs a burst, but completes no more calls than a short one in a lasting overload.
+// This file rejects a new call whose expected wait in the queue exceeds 3/4 of its timeout. Each
+// waiting call is a goroutine, and enough of them take the cores from the calls that could succeed.
+// A rejection needs no mutex and little stack, because an overloaded process may reject more calls
+// than it completes.
 
 import (
 	"context"
 	"time"
 )
 
-const (
-	// overloadHold is about how long an overload lasts after its last rejection.
-	overloadHold = time.Second
-	// Callers that retry at once would spend all cores on rejections. Beyond these limits, a call
-	// therefore joins the queue, which blocks its caller.
-	rejectionsPerReply, rejectionsSavedMax = 16, 1 << 16
-)
-
-// An overload is a period in which the queue is kept short. It is immutable.
-type overload struct {
-	until time.Time
-	// timeoutMax keeps a call with a short timeout from causing the rejection of more patient ones.
-	timeoutMax time.Duration
-}
+// Callers that retry at once would spend all cores on rejections. Beyond these limits, a call
+// therefore joins the queue, which blocks its caller.
+const rejectionsPerReply, rejectionsSavedMax = 16, 1 << 16
 
 // isOverloaded reports whether a read or a write should fail instead of joining the queue.
 func (op *operation) isOverloaded(ctx context.Context) bool {
@@ -37,33 +20,16 @@ func (op *operation) isOverloaded(ctx context.Context) bool {
 	if conn == nil || !op.lane.bulk || op.urgent || conn.queueDelay.Load() == 0 {
 		return false
 	}
-	now, timeout := time.Now(), op.lane.client.timeout
+	timeout := op.lane.client.timeout
 	if deadline, ok := ctx.Deadline(); ok {
-		timeout = deadline.Sub(now)
+		timeout = time.Until(deadline)
 	}
-	return timeout > 0 && conn.rejectionsLeft.Load() > 0 && conn.isQueueTooLong(now, timeout) &&
+	return timeout > 0 && conn.rejectionsLeft.Load() > 0 && time.Duration(conn.queueDelay.Load()) > timeout/4*3 &&
 		ctx.Err() == nil && op.scope.Err() == nil && conn.rejectionsLeft.Add(-1) >= 0
 }
 
 func (c *conn) allowRejections(replies int) {
 	c.rejectionsLeft.Store(min(c.rejectionsLeft.Load()+rejectionsPerReply*int64(replies), rejectionsSavedMax))
-}
-
-func (c *conn) isQueueTooLong(now time.Time, timeout time.Duration) bool {
-	delay, current := time.Duration(c.queueDelay.Load()), c.overload.Load()
-	switch {
-	case delay <= timeout/32:
-		return false
-	case current != nil && now.Before(current.until) && timeout <= current.timeoutMax:
-		if current.until.Sub(now) < overloadHold/2 {
-			c.overload.CompareAndSwap(current, &overload{now.Add(overloadHold), current.timeoutMax})
-		}
-		return true
-	case delay > timeout/4*3:
-		c.overload.Store(&overload{now.Add(overloadHold), 2 * timeout})
-		return true
-	}
-	return false
 }
 
 func overloadError() *Error {

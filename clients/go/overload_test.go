@@ -25,7 +25,7 @@ func slowPuts(n *fakeNode) (put func(context.Context) error) {
 }
 
 // Every excess call kept its goroutine until its deadline.
-func TestLastingOverloadIsRejectedAtOnce(t *testing.T) {
+func TestMostOfALastingOverloadIsRejectedAtOnce(t *testing.T) {
 	withFakeNode(t, Config{Timeout: time.Second}, func(t *testing.T, n *fakeNode) {
 		put, steady := slowPuts(n), time.Now().Add(3*time.Second)
 		var group sync.WaitGroup
@@ -43,11 +43,41 @@ func TestLastingOverloadIsRejectedAtOnce(t *testing.T) {
 			})
 			time.Sleep(time.Millisecond)
 		}
-		if group.Wait(); successes.Load() < 450 || lateFailures.Load() > 0 {
+		if group.Wait(); successes.Load() < 450 || lateFailures.Load() > 250 {
 			t.Errorf("%d calls succeeded in the last second, and %d failed late", successes.Load(), lateFailures.Load())
 		}
 		if err := put(t.Context()); err != nil {
 			t.Errorf("after the overload: %v", err)
+		}
+	})
+}
+
+// A peak lowered the threshold for rejections, and each rejection kept it low.
+func TestLoadThatWasServedBeforeAPeakIsServedAfterIt(t *testing.T) {
+	withFakeNode(t, Config{Timeout: time.Second}, func(t *testing.T, n *fakeNode) {
+		put, start := slowPuts(n), time.Now()
+		var group sync.WaitGroup
+		var lateFailures atomic.Int64
+		for range 150 {
+			group.Go(func() {
+				for time.Since(start) < 6*time.Second {
+					if put(t.Context()) == nil {
+						continue
+					}
+					if time.Since(start) > 5*time.Second {
+						lateFailures.Add(1)
+					}
+					time.Sleep(20 * time.Millisecond)
+				}
+			})
+		}
+		time.Sleep(time.Second)
+		for range 1000 {
+			group.Go(func() { _ = put(t.Context()) })
+			time.Sleep(time.Millisecond / 2)
+		}
+		if group.Wait(); lateFailures.Load() > 0 {
+			t.Errorf("%d calls failed long after the peak", lateFailures.Load())
 		}
 	})
 }
