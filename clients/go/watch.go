@@ -71,6 +71,8 @@ type Watcher struct {
 	batches  []batch
 	bytes    int
 	position Position
+	// requests counts the calls of RequestProgress.
+	requests uint64
 	// err follows the batches. Unless it is final, it is reported once, or until a node responds.
 	err   *Error
 	final bool
@@ -84,8 +86,10 @@ type batch struct {
 	// upto is the position after the events.
 	upto  Position
 	bytes int
-	// milestone batches are delivered even without events.
+	// milestone batches are delivered even without events, unless progress was requested since.
 	milestone bool
+	// requests is how many requests for progress a milestone answers.
+	requests uint64
 }
 
 // Watch starts a watch, by default at the current revision. The context limits only the start,
@@ -96,7 +100,7 @@ func (c *Client) Watch(ctx context.Context, keys KeyRange, options ...WatchOptio
 		option(&req)
 	}
 	f := c.newFeed(req)
-	s, err := f.open(ctx)
+	s, err := f.open(ctx, nil)
 	if err != nil {
 		f.Close()
 		f.release()
@@ -120,9 +124,9 @@ func (c *Client) mirror(req watchRequest) *Watcher {
 // Next waits for the next batch of events. The events of one revision are in one batch, unless they
 // exceed 1 MiB or the revision changed more than 8,192 keys.
 //
-// The watch continues after ctx has ended, and after an [ErrTimeout], which means that no node was
-// reachable for [Config.Timeout]. Any other error is final. After [ErrCompacted], read the range
-// again, or start a mirror.
+// The watch continues after ctx has ended, and after an [ErrTimeout] or an [ErrUnauthenticated],
+// which mean that no node was reachable, or accepted the login, for [Config.Timeout]. Any other
+// error is final. After [ErrCompacted], read the range again, or start a mirror.
 func (w *Watcher) Next(ctx context.Context) ([]Event, error) { return w.next(ctx, false) }
 
 // Events yields one event at a time, until the first error of [Watcher.Next]. The events that a
@@ -151,8 +155,14 @@ func (w *Watcher) Position() Position {
 }
 
 // RequestProgress makes [Watcher.Next] return an empty batch, after all changes that were
-// acknowledged before this call. Requests that are not answered yet may share one such batch.
-func (w *Watcher) RequestProgress() { signal(w.progress) }
+// acknowledged before this call. Next returns no empty batch before that one, so several requests
+// count as the last of them.
+func (w *Watcher) RequestProgress() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.requests++
+	signal(w.progress)
+}
 
 // Close ends the watch. Calls of Next then fail with [ErrClosed]. It always returns nil.
 func (w *Watcher) Close() error {
@@ -184,9 +194,13 @@ func (w *Watcher) next(ctx context.Context, single bool) ([]Event, error) {
 func (w *Watcher) poll(single bool) ([]Event, <-chan struct{}, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	for len(w.batches) > 0 {
+		isCurrent := w.batches[0].requests == w.requests
+		if events := w.pop(single); len(events) > 0 || isCurrent {
+			return events, nil, nil
+		}
+	}
 	switch {
-	case len(w.batches) > 0:
-		return w.pop(single), nil, nil
 	case w.err != nil:
 		err := w.err.with(NotDone)
 		if !w.final {
@@ -233,6 +247,12 @@ func (w *Watcher) setError(err *Error, final bool) {
 	defer w.mu.Unlock()
 	w.err, w.final = err, final
 	w.notify()
+}
+
+func (w *Watcher) progressRequests() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.requests
 }
 
 func (w *Watcher) unreadBytes() int {

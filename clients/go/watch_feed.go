@@ -20,6 +20,8 @@ type feed struct {
 	// request has the position after the last batch. It never waits for its first reply, so that a
 	// healthy node answers at once and the default timeout applies.
 	request watchRequest
+	// answered is how many requests for progress have had their report.
+	answered uint64
 }
 
 func (c *Client) newFeed(req watchRequest) *feed {
@@ -85,17 +87,17 @@ func (f *feed) run(s *stream) {
 			return
 		}
 		var err error
-		if s, err = f.open(context.Background()); err != nil && !f.report(err) {
+		if s, err = f.open(context.Background(), loginGap); err != nil && !f.report(err) {
 			return
 		}
 	}
 }
 
-func (f *feed) open(ctx context.Context) (*stream, error) {
+func (f *feed) open(ctx context.Context, outlasts []Code) (*stream, error) {
 	req, s := f.request, newStream()
 	req.stream = true
 	op := f.operation(req)
-	op.stream = s
+	op.stream, op.outlasts = s, outlasts
 	first, err := do(ctx, op, decodeEvents)
 	if err != nil {
 		s.cancel()
@@ -108,15 +110,18 @@ func (f *feed) open(ctx context.Context) (*stream, error) {
 // follow delivers a stream's events until it ends, the watcher is full, or a frame is malformed.
 func (f *feed) follow(s *stream) *Error {
 	for ended := false; !ended && f.unreadBytes() <= watchBytesMax; {
-		var current uint64
+		current, requests := uint64(0), f.answered
 		select {
 		case <-f.ctx.Done():
 			return nil
 		case <-s.ready:
 		case <-f.progress:
+			if requests = f.progressRequests(); requests == f.answered {
+				continue
+			}
 			var ok bool
 			if current, ok = ask(f.ctx, s.conn, emptyRequest(wire.WatchProgress), decodeWatchProgressed); !ok {
-				f.RequestProgress()
+				signal(f.progress)
 				return nil
 			}
 		}
@@ -129,11 +134,12 @@ func (f *feed) follow(s *stream) *Error {
 			}
 			f.deliver(b)
 		}
-		if current != 0 && ended {
+		if requests != f.answered && ended {
 			// The node's answer covers only the streams that are still open.
-			f.RequestProgress()
-		} else if current != 0 {
-			f.deliver(batch{upto: Position{Revision: current}, milestone: true})
+			signal(f.progress)
+		} else if requests != f.answered {
+			f.answered = requests
+			f.deliver(batch{upto: Position{Revision: current}, milestone: true, requests: requests})
 		}
 	}
 	return nil
@@ -152,8 +158,9 @@ func (f *feed) deliver(b batch) {
 func (f *feed) report(err error) bool {
 	var failure *Error
 	errors.As(err, &failure)
-	f.setError(failure, failure.Code != ErrTimeout)
-	return failure.Code == ErrTimeout
+	final := failure.Code != ErrTimeout && failure.Code != ErrUnauthenticated
+	f.setError(failure, final)
+	return !final && sleep(f.ctx, reconnectBackoffMax)
 }
 
 // awaitRoom waits while the watcher is full, and returns whether it is still open.
