@@ -68,7 +68,9 @@ func TestWriteIsRepeatedOnlyIfThatIsSafe(t *testing.T) {
 	}{
 		"refused":           {false, refuseWith(ErrTooManyRequests, 0), answerPut, nil, Done, 2},
 		"graceful shutdown": {false, farewell(ErrShuttingDown, 0), answerPut, nil, Done, 2},
-		"expired login":     {false, farewell(ErrUnavailable, 2), answerPut, ErrUnavailable, Unknown, 1},
+		"expired login":     {false, farewell(ErrUnavailable, 0), answerPut, nil, Done, 2},
+		"failed node":       {false, farewell(ErrUnavailable, 2), answerPut, ErrUnavailable, Unknown, 1},
+		"invalid frame":     {false, farewell(ErrBadFrame, 0), answerPut, ErrUnavailable, Unknown, 1},
 		"lost leadership":   {false, refuseWith(ErrLeadershipLost, 2), answerPut, ErrLeadershipLost, Unknown, 1},
 		"lost connection":   {false, hangUp, answerPut, ErrOutcomeUnknown, Unknown, 1},
 		"applied":           {false, refuseWith(ErrUnavailable, 1), answerPut, ErrUnavailable, Done, 1},

@@ -184,7 +184,7 @@ func (c *conn) farewell(frame wire.Frame) *Error {
 		return c.lost(err)
 	}
 	failure := c.lost(errors.New(refusal.err.Message))
-	if refusal.err.Code == ErrShuttingDown && refusal.err.Certainty == NotDone {
+	if refusal.err.Code.retryable() && refusal.err.Certainty == NotDone {
 		// The node has answered every request that it accepted.
 		failure.Certainty = NotDone
 	}
