@@ -32,9 +32,12 @@ type conn struct {
 	queueDelay atomic.Int64
 	// rejectionsLeft is how many new calls may still be rejected.
 	rejectionsLeft atomic.Int64
-	// closedAt is nil while the connection is open.
-	closedAt atomic.Pointer[time.Time]
-	liveness liveness
+	// leaderNode is the node that led when the lane adopted the connection.
+	leaderNode atomic.Uint64
+	// retiredAt is nil while the connection accepts calls. A retired connection closes when its
+	// last call is complete.
+	retiredAt atomic.Pointer[time.Time]
+	liveness  liveness
 	// wake tells the writer that out is no longer empty. It is closed with the connection.
 	wake chan struct{}
 
@@ -56,8 +59,7 @@ type conn struct {
 	paused   bool
 	// served is set once a call has succeeded.
 	served bool
-	// retired connections accept no calls, and close when their last call is complete.
-	retired bool
+	closed bool
 }
 
 // inflight is a request that awaits its reply.
@@ -95,7 +97,7 @@ func newConn(l *lane, link *link) *conn {
 	return c
 }
 
-func (c *conn) closed() bool { return c.closedAt.Load() != nil }
+func (c *conn) retired() bool { return c.retiredAt.Load() != nil }
 
 // submit starts an attempt of a call.
 func (c *conn) submit(call *call) {
@@ -103,7 +105,7 @@ func (c *conn) submit(call *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.retired || c.closed():
+	case c.retired():
 		call.fail(errNotSent)
 		return
 	case call.probe:
@@ -133,6 +135,7 @@ func (c *conn) abandon(call *call) bool {
 	call.attempt.failure = errNoReply
 	request.call = nil
 	c.sent[call.attempt.id] = request
+	c.closeIfDrained()
 	return true
 }
 
@@ -172,16 +175,7 @@ func (c *conn) hasWritesInFlight() bool {
 func (c *conn) retire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.retired = true
-	c.dismissWaiting()
-	for id, request := range c.sent {
-		if request.call != nil && request.call.effect != unrepeatable {
-			request.call.fail(&Error{Code: ErrUnavailable, Message: "the client left " + c.addr})
-			request.call = nil
-			c.sent[id] = request
-		}
-	}
-	c.closeIfDrained()
+	c.drain(&Error{Code: ErrUnavailable, Message: "the client left " + c.addr})
 }
 
 // close ends the connection, and fails its calls with failure.
@@ -200,9 +194,11 @@ func (c *conn) lost(cause error) *Error {
 
 func (c *conn) shutDown(failure *Error) {
 	now := time.Now()
-	if !c.closedAt.CompareAndSwap(nil, &now) {
+	if c.closed {
 		return
 	}
+	c.closed = true
+	c.retiredAt.CompareAndSwap(nil, &now)
 	close(c.wake)
 	c.socket.Close()
 	c.dismissWaiting()
@@ -219,8 +215,23 @@ func (c *conn) shutDown(failure *Error) {
 	c.out = nil
 }
 
+// drain retires the connection, and fails the repeatable calls in flight with failure.
+func (c *conn) drain(failure *Error) {
+	now := time.Now()
+	c.retiredAt.CompareAndSwap(nil, &now)
+	c.dismissWaiting()
+	for id, request := range c.sent {
+		if request.call != nil && request.call.effect != unrepeatable {
+			request.call.fail(failure)
+			request.call = nil
+			c.sent[id] = request
+		}
+	}
+	c.closeIfDrained()
+}
+
 func (c *conn) closeIfDrained() {
-	if !c.retired {
+	if !c.retired() {
 		return
 	}
 	for _, request := range c.sent {

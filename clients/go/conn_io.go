@@ -131,7 +131,7 @@ func (c *conn) match(frames []wire.Frame, deliveries []delivery) ([]delivery, *E
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, frame := range frames {
-		if c.closed() {
+		if c.closed {
 			return deliveries, errNoReply
 		}
 		request, ok := c.sent[frame.ID]

@@ -27,11 +27,13 @@ type lane struct {
 	// ctx ends when the lane is closed, and with it all its connections and goroutines.
 	ctx   context.Context
 	close context.CancelFunc
-	// current is the latest connection, which may be closed.
+	// current is the latest connection, which may be retired.
 	current atomic.Pointer[conn]
+	// leaderNode is the leader that a node has last reported to a search.
+	leaderNode atomic.Uint64
 	// problem describes why the lane has no connection.
 	problem atomic.Pointer[Error]
-	// timeouts counts the recent connections that were closed because a ping timed out.
+	// timeouts counts the recent connections that were retired because a ping timed out.
 	timeouts  atomic.Int32
 	searching atomic.Bool
 	// fruitless counts the consecutive connections that broke unused. The running search owns it.
@@ -66,9 +68,9 @@ func (c *Client) newLane(kind laneKind) *lane {
 	return l
 }
 
-// connection returns the lane's open connection, or nil.
+// connection returns the connection that accepts the lane's calls, or nil.
 func (l *lane) connection() *conn {
-	if conn := l.current.Load(); conn != nil && !conn.closed() {
+	if conn := l.current.Load(); conn != nil && !conn.retired() {
 		return conn
 	}
 	return nil
@@ -102,6 +104,7 @@ func (l *lane) reconsider() {
 // adopt makes next the lane's connection. Only the running search calls it.
 func (l *lane) adopt(next *conn, relays bool) {
 	next.relays.Store(relays)
+	next.leaderNode.Store(l.leaderNode.Load())
 	previous := l.current.Swap(next)
 	if previous == next {
 		return

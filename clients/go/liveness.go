@@ -3,6 +3,9 @@ package holdfast
 // This file detects dead connections. It measures silence in ticks, each of which is a read that
 // has timed out. A stall of this process therefore counts as one tick at most, and the client's own
 // load cannot make a healthy node look dead.
+//
+// Silence only retires a connection. The node may be paused, so a write that cannot be repeated
+// waits for its reply there, until its deadline or until another node leads.
 
 import (
 	"errors"
@@ -19,7 +22,7 @@ const (
 	busyPingAfter, waitingPingAfter = 250 * time.Millisecond, 1500 * time.Millisecond
 	// suspectAfter is how late a ping may be before the client looks for a new leader.
 	suspectAfter = 150 * time.Millisecond
-	// pingTimeout is how late a ping may be on a fast, idle link before the connection is closed.
+	// pingTimeout is how late a ping may be on a fast, idle link before the connection is retired.
 	pingTimeout = 750 * time.Millisecond
 	// A ping may also wait behind bufferedBytesMax of requests, on a link as slow as slowLinkRate.
 	bufferedBytesMax, slowLinkRate = 256 << 10, 128 << 10
@@ -51,12 +54,13 @@ type liveness struct {
 	pingedAt time.Time
 }
 
-// tick runs in the reader when the read deadline has passed. It fails if the node is unresponsive.
+// tick runs in the reader when the read deadline has passed. It fails if the node is unresponsive
+// and has been replaced as the leader.
 func (c *conn) tick() error {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed() {
+	if c.closed {
 		return nil
 	}
 	c.measureSilence()
@@ -79,10 +83,15 @@ func (c *conn) tick() error {
 		l.pingID, l.pingedAt = c.lastID, now
 	}
 	if l.overdue >= c.pingTimeout(now) {
-		c.lane.timeouts.Add(1)
-		return errUnresponsive
+		if !c.retired() {
+			c.lane.timeouts.Add(1)
+			c.drain(c.lost(errUnresponsive))
+		}
+		if leader := c.lane.leaderNode.Load(); c.closed || leader != c.node && leader != c.leaderNode.Load() {
+			return errUnresponsive
+		}
 	}
-	if l.suspect.Store(l.overdue >= suspectAfter+2*c.roundTrip); l.suspect.Load() && !c.retired {
+	if l.suspect.Store(l.overdue >= suspectAfter+2*c.roundTrip); l.suspect.Load() {
 		c.lane.reconsider()
 	}
 	return nil

@@ -95,7 +95,7 @@ func (s *search) run() *Error {
 
 // backOff delays the search if connections keep breaking before they have served a call.
 func (s *search) backOff(ctx context.Context) bool {
-	if s.previous == nil || !s.previous.closed() {
+	if s.previous == nil || !s.previous.retired() {
 		return true
 	}
 	if served, _ := s.previous.record(); served {
@@ -137,6 +137,9 @@ func (s *search) failed(ctx context.Context) *Error {
 // consider handles the report of a connected scout, and returns whether the search has succeeded.
 func (s *search) consider(ctx context.Context, r report) bool {
 	l, current := s.lane, s.lane.connection()
+	if r.leader != nil {
+		l.leaderNode.Store(r.leader.node)
+	}
 	switch {
 	case current != nil && current != r.conn && current.node == r.conn.node:
 		// Another address leads to the same node. Moving would only repeat the calls in flight.
@@ -197,8 +200,8 @@ func (s *search) hasJustLost(node uint64) bool {
 	if s.previous == nil || s.previous.node != node {
 		return false
 	}
-	closedAt := s.previous.closedAt.Load()
-	return closedAt != nil && time.Since(*closedAt) < failoverTime
+	retiredAt := s.previous.retiredAt.Load()
+	return retiredAt != nil && time.Since(*retiredAt) < failoverTime
 }
 
 func (s *search) isHealthy(current *conn) bool {
@@ -265,7 +268,7 @@ func (s *search) scout(ctx context.Context, addr string, conn *conn) {
 // poll reports a node's view of the leader until the connection or the search ends. It then closes
 // the connection, unless the lane has adopted it.
 func (s *search) poll(ctx context.Context, conn *conn, send func(report)) {
-	for ctx.Err() == nil && !conn.closed() {
+	for ctx.Err() == nil && !conn.retired() {
 		if status, ok := s.lane.askStatus(ctx, conn); ok {
 			send(report{conn: conn, leader: status.leader})
 		}
