@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -42,6 +43,7 @@ type Client struct {
 	lockWaits, watches               *pool
 
 	endpoints endpoints
+	names     names
 	// cluster is the ID in the first Welcome.
 	cluster     atomic.Pointer[clusterID]
 	inflightMax atomic.Int64
@@ -65,6 +67,10 @@ func New(config Config) (*Client, error) {
 	c.open, c.beginClose = context.WithCancelCause(context.Background())
 	c.life, c.endLife = context.WithCancelCause(context.Background())
 	c.endpoints.configured = config.Endpoints
+	c.names.lookUp, c.names.dial = net.DefaultResolver.LookupHost, new(net.Dialer).DialContext
+	if config.Dial == nil {
+		c.config.Dial = c.names.connect
+	}
 	c.inflightMax.Store(inflightMaxDefault)
 
 	c.data = c.newLane(laneKind{name: "data", bulk: true})

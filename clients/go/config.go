@@ -53,7 +53,8 @@ type Config struct {
 	// Logger receives a warning for each lost session, and debug messages about connections. The
 	// default discards them.
 	Logger *slog.Logger
-	// Dial opens connections. The default is that of a [net.Dialer].
+	// Dial opens connections. It receives host names unresolved, and so chooses among their
+	// addresses. The default uses a [net.Dialer], and avoids the addresses that do not respond.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -93,9 +94,6 @@ func (c Config) withDefaults() Config {
 	c.Timeout = cmp.Or(c.Timeout, DefaultTimeout)
 	c.Name = cmp.Or(c.Name, "holdfast-go")
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.Dial == nil {
-		c.Dial = new(net.Dialer).DialContext
-	}
 	return c
 }
 

@@ -22,9 +22,9 @@ const (
 	redialAfterMax = 2 * time.Second
 )
 
-// dial connects to addr. While the first attempt is silent, it starts more, because a load balancer
-// may have chosen a dead node, or a partition may have ended. A retryable error is a failure of the
-// node or the network; any other error is a rejection of this client.
+// dial connects to addr. While the first attempt is silent, it starts more, because a name or a
+// load balancer may have led to a dead node, or a partition may have ended. A retryable error is a
+// failure of the node or the network; any other error is a rejection of this client.
 func (c *Client) dial(ctx context.Context, addr string) (*link, *Error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -81,6 +81,7 @@ func (c *Client) handshake(ctx context.Context, addr string) (*link, *Error) {
 		socket.Close()
 		return nil, handshakeError(addr, err)
 	}
+	c.names.answered(socket)
 	return link, nil
 }
 

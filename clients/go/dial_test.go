@@ -25,6 +25,30 @@ func TestDialEndsWithItsContextAlthoughNoAttemptReports(t *testing.T) {
 	})
 }
 
+// Every attempt took the first address of a name that accepted a connection.
+func TestNameWorksAlthoughItsFirstAddressesHangOrRefuse(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		names := &n.client.names
+		n.client.config.Dial = names.connect
+		names.lookUp = func(context.Context, string) ([]string, error) { return []string{"hung", "down", "up"}, nil }
+		names.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			switch addr {
+			case "hung:7400":
+				unread, _ := net.Pipe()
+				return unread, nil
+			case "down:7400":
+				return nil, net.ErrClosed
+			}
+			return n.dial(ctx, network, addr)
+		}
+		n.handle(wire.Put, answerPut)
+		start := time.Now()
+		if must(n.client.Put(t.Context(), "key", nil)); time.Since(start) > hedgeAfter {
+			t.Errorf("the write took %v", time.Since(start))
+		}
+	})
+}
+
 type loopbackConn struct{ net.Conn }
 
 func (loopbackConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv6loopback, Port: 1080} }
