@@ -50,6 +50,9 @@ type Client struct {
 	// loadedAt is when reads and writes were last seen to fill the link.
 	loadedAt atomic.Pointer[time.Time]
 
+	// waiters counts the calls of Lock in progress.
+	waiters atomic.Int64
+
 	watchingSuspensions sync.Once
 	mu                  sync.Mutex
 	// sessions has those that are neither lost nor known to be closed.

@@ -10,6 +10,9 @@ import (
 // lockReplyGrace is how long after the end of its wait an acquire may take to get its reply.
 const lockReplyGrace = 5 * time.Second
 
+// priorityWaitersMax limits the waiters whose keep-alives compete with those of lock holders.
+const priorityWaitersMax = 128
+
 // The modes of a lock. A higher number is the permits of a semaphore.
 const modeExclusive, modeShared = 0, 1
 
@@ -108,10 +111,14 @@ func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (
 	}
 	ctx, cancel := o.limit(ctx, c)
 	defer cancel()
+	surplus := c.waiters.Add(1) > priorityWaitersMax
+	defer c.waiters.Add(-1)
 	s, err := c.NewSession(ctx, o.session...)
 	for err == nil {
 		var lock *Lock
+		s.surplus.Store(surplus)
 		if lock, err = s.acquire(ctx, o.claim); err == nil {
+			s.surplus.Store(false)
 			lock.ownsSession = true
 			return lock, nil
 		}

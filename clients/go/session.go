@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast.invalid/holdfast/internal/wire"
@@ -30,6 +31,11 @@ type Session struct {
 	cancel context.CancelCauseFunc
 	// resumed is signaled after the machine was suspended.
 	resumed chan struct{}
+	// surplus is set while the session only waits for a lock, and the client has too many such
+	// sessions to renew them with priority.
+	surplus atomic.Bool
+	// renewing is set while a surplus session has a keep-alive in flight.
+	renewing atomic.Bool
 
 	mu sync.Mutex
 	// renewedAt is on the client's clock.
@@ -188,6 +194,8 @@ func (s *Session) startClose() *task {
 // keepAlive sends a keep-alive when a third of the TTL has passed. While none is acknowledged, it
 // sends more, because each reply is good only for one TTL from its own request. Every second one
 // uses the control lane, in case a node at its connection limit refuses the other lane.
+//
+// A surplus session has one keep-alive at a time, on the control lane, where it delays no holder.
 func (s *Session) keepAlive() {
 	lanes := [...]*lane{s.client.keepAlives, s.client.control}
 	timer := time.NewTimer(0)
@@ -202,7 +210,14 @@ func (s *Session) keepAlive() {
 		if age < s.ttl/3 {
 			unanswered, resendAt = 0, now+s.ttl/3-age
 		} else if now >= resendAt {
-			go s.renew(lanes[unanswered%len(lanes)])
+			if !s.surplus.Load() {
+				go s.renew(lanes[unanswered%len(lanes)])
+			} else if !s.renewing.Swap(true) {
+				go func() {
+					defer s.renewing.Store(false)
+					s.renew(s.client.control)
+				}()
+			}
 			unanswered, resendAt = unanswered+1, now+s.ttl/9
 		}
 		timer.Reset(resendAt - now)

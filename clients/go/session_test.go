@@ -84,6 +84,30 @@ func TestSessionOutlivesABacklogOfItsOwnWrites(t *testing.T) {
 	})
 }
 
+// The keep-alives of all waiters went before that of the holder, and tripled when they were late.
+func TestWaitersDoNotCostTheHolderItsLock(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		lock := must(n.client.Lock(t.Context(), "lock"))
+		n.handle(wire.LockClaim, nil)
+		// Each connection serves 100 keep-alives per second, and the waiters need 400.
+		var busyUntil sync.Map
+		n.handle(wire.SessionKeepAlive, func(r fakeRequest) {
+			previous, _ := busyUntil.LoadOrStore(r.conn, time.Now())
+			delay := max(time.Until(previous.(time.Time)), 0) + 10*time.Millisecond
+			busyUntil.Store(r.conn, time.Now().Add(delay))
+			time.AfterFunc(delay, func() { r.reply(wire.SessionAlive, millis(fakeTTL)) })
+		})
+		for range 1200 {
+			go n.client.Lock(t.Context(), "lock")
+		}
+		for range 20 {
+			if time.Sleep(time.Second); lock.Session().State() != SessionSafe {
+				t.Fatalf("the holder's state is %v", lock.Session().State())
+			}
+		}
+	})
+}
+
 func TestKeepAlivesUseTheControlConnectionIfTheNodeAcceptsNoOther(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
 		n.client.control.warmUp()
