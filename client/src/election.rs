@@ -143,13 +143,15 @@ impl Leadership {
     /// leader's value has been removed.
     ///
     /// Fails with [`ErrorCode::NotHolder`] if the election's lock was revoked. If the future is
-    /// dropped or the cluster is unreachable, the resignation continues in the background.
+    /// dropped or the cluster is unreachable, the resignation continues in the background. The lock
+    /// is released even if the value cannot be removed.
     pub async fn resign(mut self) -> Result<()> {
-        match self.tenure.as_mut().expect(HAS_TENURE).update_with_timeout(Tenure::resignation).await
-        {
-            // The election key now belongs to another leader, so the lock was lost too. The release
-            // below reports the loss.
-            Err(error) if error.code() == ErrorCode::ConditionFailed => {}
+        let tenure = self.tenure.as_mut().expect(HAS_TENURE);
+        match tenure.update_with_timeout(Tenure::resignation).await {
+            // The release below reports the loss of the lock.
+            Err(error) if error.code() == ErrorCode::NotHolder => {
+                tenure.update_with_timeout(Tenure::retraction).await.ok();
+            }
             resigned => drop(resigned?),
         }
         let tenure = self.tenure.take().expect(HAS_TENURE);
@@ -180,6 +182,9 @@ impl Drop for Leadership {
             // the lock.
             if let Err(error) = tenure.update(Tenure::resignation).await {
                 tracing::debug!(%error, "leadership was already lost at resignation");
+                if error.code() == ErrorCode::NotHolder {
+                    tenure.update(Tenure::retraction).await.ok();
+                }
             }
             // Start the release before the cleanup counts as complete.
             drop(tenure);
@@ -196,17 +201,19 @@ impl Tenure {
         vec![Operation::Require(self.leads()), put]
     }
 
-    /// Returns a transaction that deletes the election key. It succeeds if this session is still
-    /// the leader, or if the lock was revoked but no other leader has written the key.
+    /// Returns a transaction that deletes the election key, provided that this session is still the
+    /// leader.
     fn resignation(&self) -> Vec<Operation> {
+        vec![Operation::Require(self.leads()), Operation::delete(key_of(self.lock.name()))]
+    }
+
+    /// Returns a transaction that deletes the election key after the lock was revoked, unless
+    /// another leader has written the key. It needs the permission to read the key, which a
+    /// candidate may lack.
+    fn retraction(&self) -> Vec<Operation> {
         let key = key_of(self.lock.name());
         let is_unchanged = Condition::unchanged(key.clone(), self.revision);
-        let is_own = Operation::If {
-            conditions: vec![self.leads()],
-            then: Vec::new(),
-            otherwise: vec![Operation::Require(is_unchanged)],
-        };
-        vec![is_own, Operation::delete(key)]
+        vec![Operation::Require(is_unchanged), Operation::delete(key)]
     }
 
     fn leads(&self) -> Condition {
