@@ -44,7 +44,7 @@ use tokio::net::TcpStream;
 
 use crate::Error;
 use crate::resolver::{self, NodeAddr};
-use crate::tls::{Stream, Tls, refusal, wrap_stream};
+use crate::tls::{Connector, Stream, Tls, refusal, wrap_stream};
 
 /// How much space the input buffer reserves for socket reads, in bytes.
 const READ_BYTES: usize = 64 * 1024;
@@ -99,16 +99,21 @@ impl Connection {
         let tls = tls.map(Tls::connector).transpose()?;
         let addrs =
             NodeAddr::of(addr).addresses().await.map_err(|error| unreachable(addr, &error))?;
-        let stream = resolver::connect(addrs).await.map_err(|error| unreachable(addr, &error))?;
-        configure_socket(&stream).map_err(|error| unreachable(addr, &error))?;
-        let wrapped = wrap_stream(tls.as_ref(), addr, stream).await;
-        let stream = wrapped.map_err(|error| unreachable(addr, &error))?;
-        let mut wire = Handshake { stream, out: BytesMut::new(), input: BytesMut::new() };
+        let mut out = BytesMut::new();
         match login {
-            Some(login) => login.encode_into(hello, 1, &mut wire.out),
-            None => hello.encode_into(1, &mut wire.out),
+            Some(login) => login.encode_into(hello, 1, &mut out),
+            None => hello.encode_into(1, &mut out),
         }
-        let reply = wire.first_frame().await.map_err(|error| unreachable(addr, &error))?;
+        // The first node that responds or fails decides, so that the error of an address without a
+        // node cannot hide a rejected certificate.
+        let greeted = resolver::race(addrs, |peer| {
+            let (tls, addr, out) = (tls.clone(), addr.to_owned(), out.clone());
+            async move {
+                let stream = TcpStream::connect(peer).await?;
+                Ok(Handshake::run(stream, tls.as_ref(), &addr, out).await)
+            }
+        });
+        let (wire, reply) = greeted.await.flatten().map_err(|error| unreachable(addr, &error))?;
         let welcome = Welcome::decode(reply.header.kind, reply.body)
             .map_err(|error| Error::UnexpectedReply { problem: format!("{addr}: {error}") })??;
         let Handshake { stream, out, input } = wire;
@@ -264,6 +269,20 @@ struct Handshake {
 }
 
 impl Handshake {
+    /// Sends the hello in `out`, and returns the node's first frame.
+    async fn run(
+        stream: TcpStream,
+        tls: Option<&Connector>,
+        addr: &str,
+        out: BytesMut,
+    ) -> io::Result<(Handshake, Frame)> {
+        configure_socket(&stream)?;
+        let stream = wrap_stream(tls, addr, stream).await?;
+        let mut wire = Handshake { stream, out, input: BytesMut::new() };
+        let reply = wire.first_frame().await?;
+        Ok((wire, reply))
+    }
+
     async fn first_frame(&mut self) -> io::Result<Frame> {
         loop {
             if let Some(frame) = frame::decode(&mut self.input, HANDSHAKE_BODY_BYTES_MAX)

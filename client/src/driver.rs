@@ -9,12 +9,13 @@ mod link;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use protocol::{FrameError, Login};
+use protocol::{FrameError, Login, kind};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
@@ -22,7 +23,7 @@ use self::dial::Dial;
 use self::link::Link;
 use crate::core::{ConnId, Core, Micros, Output};
 use crate::login::ReloadableLogin;
-use crate::resolver::Resolver;
+use crate::resolver::{Resolver, Unanswered};
 use crate::shared::{Shared, Turn};
 use crate::tls::{Connector, Stream, refusal};
 
@@ -45,7 +46,7 @@ enum Event {
 /// A message from a connection attempt.
 enum Dialed {
     Event(Event),
-    Stream(Box<Stream>),
+    Stream(Box<Stream>, SocketAddr),
 }
 
 /// Runs until all handles have been dropped and their pending calls have completed. Dropping the
@@ -55,6 +56,7 @@ pub(crate) struct Driver {
     tls: Option<Connector>,
     login: Option<ReloadableLogin>,
     resolver: Resolver,
+    unanswered: Unanswered,
     dials: BTreeMap<ConnId, Dial>,
     dialed_sender: mpsc::UnboundedSender<(ConnId, Dialed)>,
     dialed: mpsc::UnboundedReceiver<(ConnId, Dialed)>,
@@ -80,6 +82,7 @@ impl Driver {
             tls,
             login,
             resolver: Resolver::default(),
+            unanswered: Unanswered::default(),
             dials: BTreeMap::new(),
             dialed_sender,
             dialed,
@@ -101,7 +104,13 @@ impl Driver {
         let is_private = self.tls.is_some();
         let continues = self.shared.turn(cx.waker(), &mut self.turn, |core, now| {
             for (conn, link) in &mut self.links {
-                link.take_frames(|header, body| core.handle_frame(now, *conn, header, body));
+                let peer = link.peer();
+                link.take_frames(|header, body| {
+                    if header.kind == kind::WELCOME {
+                        self.unanswered.remove(peer);
+                    }
+                    core.handle_frame(now, *conn, header, body);
+                });
             }
             for (conn, event) in events.drain(..) {
                 deliver(core, now, conn, event, is_private);
@@ -134,10 +143,10 @@ impl Driver {
                     }
                     self.events.push((conn, event));
                 }
-                Dialed::Stream(stream) => {
+                Dialed::Stream(stream, peer) => {
                     // The core may have cancelled the attempt meanwhile.
                     if self.dials.remove(&conn).is_some() {
-                        self.links.insert(conn, Link::new(*stream));
+                        self.links.insert(conn, Link::new(*stream, peer));
                         self.events.push((conn, Event::Connected));
                     }
                 }
@@ -154,7 +163,8 @@ impl Driver {
                         self.events.push((conn, Event::Resolving));
                     }
                     let (tls, login) = (self.tls.clone(), self.login.clone());
-                    let params = dial::Params { addr, node_addr, tls, login };
+                    let unanswered = self.unanswered.clone();
+                    let params = dial::Params { addr, node_addr, unanswered, tls, login };
                     self.dials.insert(conn, Dial::start(conn, params, self.dialed_sender.clone()));
                 }
                 Output::Close { conn } => {

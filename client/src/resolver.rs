@@ -3,10 +3,14 @@
 //! If a DNS server is down, the resolver can block for 30 s and cannot be cancelled. Each lookup
 //! therefore runs on a detached thread, which blocks neither callers nor runtime shutdown. The last
 //! result is cached, and is used when the next lookup is slow or fails.
+//!
+//! Each address of a name may be another node. A hung node still accepts connections, so only a
+//! completed handshake shows that an address works.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -18,6 +22,8 @@ use crate::core::HEDGE_AFTER_US;
 
 /// The number of cached lookups at which the completed ones are forgotten.
 const LOOKUPS_MAX: usize = 1_024;
+/// The number of unanswered addresses from which the oldest is forgotten.
+const UNANSWERED_MAX: usize = 64;
 
 /// The latest DNS lookup for each `host:port` endpoint.
 #[derive(Default)]
@@ -139,15 +145,56 @@ impl NodeAddr {
     }
 }
 
-/// Connects to the first of `addrs` that accepts. Attempts are staggered and run in parallel, so an
-/// unresponsive address does not block the others.
+/// The addresses whose last connection attempt has not completed a handshake, oldest first. Clones
+/// share the list.
+#[derive(Clone, Default)]
+pub(crate) struct Unanswered(Arc<Mutex<Vec<SocketAddr>>>);
+
+impl Unanswered {
+    /// Moves the unanswered ones of `addrs` to the end, and records an attempt on the first.
+    pub(crate) fn begin_attempt(&self, addrs: &mut [SocketAddr]) {
+        let mut unanswered = self.lock();
+        addrs.sort_by_key(|addr| unanswered.iter().position(|other| other == addr));
+        if let [first, _, ..] = *addrs {
+            unanswered.retain(|other| *other != first);
+            if unanswered.len() >= UNANSWERED_MAX {
+                unanswered.remove(0);
+            }
+            unanswered.push(first);
+        }
+    }
+
+    /// Records that the node at `addr` has completed a handshake.
+    pub(crate) fn remove(&self, addr: SocketAddr) {
+        self.lock().retain(|other| *other != addr);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Connects to the first of `addrs` that accepts.
 pub(crate) async fn connect(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    race(addrs, TcpStream::connect).await
+}
+
+/// Returns the first success of `attempt` on any of `addrs`. Attempts are staggered and run in
+/// parallel, so an unresponsive address does not block the others.
+pub(crate) async fn race<T, F>(
+    addrs: Vec<SocketAddr>,
+    attempt: impl Fn(SocketAddr) -> F,
+) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
     let mut addrs = addrs.into_iter();
     let mut attempts = JoinSet::new();
     let mut problem = None;
     loop {
         if let Some(addr) = addrs.next() {
-            attempts.spawn(TcpStream::connect(addr));
+            attempts.spawn(attempt(addr));
         }
         let ended = if addrs.len() > 0 {
             match timeout(Duration::from_micros(HEDGE_AFTER_US), attempts.join_next()).await {
@@ -158,7 +205,7 @@ pub(crate) async fn connect(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
             attempts.join_next().await
         };
         match ended {
-            Some(Ok(Ok(stream))) => return Ok(stream),
+            Some(Ok(Ok(first))) => return Ok(first),
             Some(Ok(Err(error))) => problem = Some(error),
             Some(Err(error)) => problem = Some(error.into()),
             None => return Err(problem.unwrap_or_else(|| io::ErrorKind::NotFound.into())),
@@ -208,6 +255,21 @@ mod tests {
         };
         assert!(shared.0.same_channel(&slow.0));
         assert!(!names.resolve("127.0.0.1:7400").needs_lookup());
+    }
+
+    /// Regression: every attempt took the first address of a name, although its node hung.
+    #[test]
+    fn attempts_take_turns_until_an_address_completes_a_handshake() {
+        let addrs = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 7400)));
+        let unanswered = Unanswered::default();
+        let next = || {
+            let mut ordered = addrs;
+            unanswered.begin_attempt(&mut ordered);
+            ordered[0]
+        };
+        assert_eq!([next(), next(), next(), next()], [addrs[0], addrs[1], addrs[2], addrs[0]]);
+        unanswered.remove(addrs[2]);
+        assert_eq!(next(), addrs[2]);
     }
 
     /// `localhost` often resolves to two addresses, and a node listens on only one of them.

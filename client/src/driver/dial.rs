@@ -1,6 +1,7 @@
 //! A connection attempt: DNS resolution, TCP, TLS, and rereading the secret.
 
 use std::io;
+use std::net::SocketAddr;
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
@@ -9,7 +10,7 @@ use super::{Dialed, Event};
 use crate::connection::configure_socket;
 use crate::core::ConnId;
 use crate::login::ReloadableLogin;
-use crate::resolver::{self, NodeAddr};
+use crate::resolver::{self, NodeAddr, Unanswered};
 use crate::tls::{Connector, Stream, wrap_stream};
 
 /// The limit on a socket's unsent data (`TCP_NOTSENT_LOWAT`), in bytes. With this limit, write
@@ -21,6 +22,7 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 pub(super) struct Params {
     pub(super) addr: String,
     pub(super) node_addr: NodeAddr,
+    pub(super) unanswered: Unanswered,
     pub(super) tls: Option<Connector>,
     pub(super) login: Option<ReloadableLogin>,
 }
@@ -39,7 +41,7 @@ impl Dial {
             // A send fails only if the driver has ended, which also cancels this task.
             let send = |message| drop(messages.send((conn, message)));
             send(match connect(params, |event| send(Dialed::Event(event))).await {
-                Ok(stream) => Dialed::Stream(Box::new(stream)),
+                Ok((stream, peer)) => Dialed::Stream(Box::new(stream), peer),
                 Err(error) => Dialed::Event(Event::Disconnected(error)),
             });
         });
@@ -53,14 +55,16 @@ impl Drop for Dial {
     }
 }
 
-async fn connect(params: Params, report: impl Fn(Event)) -> io::Result<Stream> {
-    let Params { addr, node_addr, tls, login } = params;
+async fn connect(params: Params, report: impl Fn(Event)) -> io::Result<(Stream, SocketAddr)> {
+    let Params { addr, node_addr, unanswered, tls, login } = params;
     let needs_lookup = node_addr.needs_lookup();
-    let addrs = node_addr.addresses().await?;
+    let mut addrs = node_addr.addresses().await?;
     if needs_lookup {
         report(Event::Resolved);
     }
+    unanswered.begin_attempt(&mut addrs);
     let stream = resolver::connect(addrs).await?;
+    let peer = stream.peer_addr()?;
     configure_socket(&stream)?;
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
@@ -70,5 +74,5 @@ async fn connect(params: Params, report: impl Fn(Event)) -> io::Result<Stream> {
     {
         report(Event::LoginReloaded(login));
     }
-    Ok(stream)
+    Ok((stream, peer))
 }

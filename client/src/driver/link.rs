@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::net::SocketAddr;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,6 +14,7 @@ use crate::tls::Stream;
 
 pub(super) struct Link {
     stream: Stream,
+    peer: SocketAddr,
     input: BytesMut,
     /// The header and the size of each verified frame at the front of `input`.
     frames: Vec<(Header, usize)>,
@@ -25,9 +27,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(stream: Stream) -> Link {
+    pub(super) fn new(stream: Stream, peer: SocketAddr) -> Link {
         Link {
             stream,
+            peer,
             input: BytesMut::new(),
             frames: Vec::new(),
             body_bytes_max: HANDSHAKE_BODY_BYTES_MAX,
@@ -35,6 +38,10 @@ impl Link {
             is_full: false,
             is_open: true,
         }
+    }
+
+    pub(super) fn peer(&self) -> SocketAddr {
+        self.peer
     }
 
     /// Returns false once the link has reported a failure.
