@@ -17,6 +17,8 @@
 //! - Requests for sessions and locks have their own connection, so they never wait behind data.
 //! - Reads and writes wait in the client while the link is full, and are not sent once they can no
 //!   longer meet their deadline.
+//! - Silence alone does not fail a write that cannot be repeated: it waits for its response until
+//!   its deadline, or until another node leads.
 //! - A lock granted to an abandoned call is released immediately.
 //! - A watch delivers each event exactly once and in order, across connections and protocol
 //!   versions.
@@ -314,6 +316,9 @@ pub struct Core {
     /// The error with which a node last refused to serve this client at all. Cleared when any node
     /// accepts the client, or the leader responds.
     rejection: Option<protocol::Error>,
+    /// Until this time, a node counts as responsive, because it has refused a handshake for a
+    /// reason that may pass.
+    responsive_until: Micros,
     outputs: VecDeque<Output>,
     next_ticket: u64,
     /// The next ID for a connection or a session.
@@ -364,6 +369,7 @@ impl Core {
             last_errors: LastErrors::default(),
             latency: Latency::default(),
             rejection: None,
+            responsive_until: Micros(0),
             outputs: VecDeque::new(),
             next_ticket: 1,
             next_id: 1,

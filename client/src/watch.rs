@@ -153,8 +153,9 @@ impl Watcher {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster stays unreachable for the client's timeout, or with
-    /// [`Compacted`](crate::ErrorCode::Compacted) if the next events have been compacted.
+    /// Fails if the cluster stays unreachable or rejects the login for the client's timeout, if
+    /// it rejects the client's certificate, or with [`Compacted`](crate::ErrorCode::Compacted) if
+    /// the next events have been compacted.
     pub async fn next(&mut self) -> Result<Vec<Event>> {
         poll_fn(|cx| self.poll_batch(cx)).await
     }

@@ -182,10 +182,14 @@ impl SentKind {
 /// blocking acquires and watches in `sent`, `watches` is the number of watches in `sent`, and
 /// `streams` is the number of those watches that are streams.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Conn {
     pub(super) endpoint: usize,
     pub(super) lane: Lane,
     pub(super) phase: Phase,
+    /// Whether a ping has timed out, and the connection stays only for the responses to writes that
+    /// cannot be repeated. It then belongs to no lane's list, and takes no further call.
+    pub(super) is_draining: bool,
     pub(super) node: u64,
     /// The negotiated protocol version.
     pub(super) version: u16,
@@ -250,6 +254,7 @@ impl Conn {
             endpoint,
             lane,
             phase: Phase::Connecting,
+            is_draining: false,
             node: 0,
             version: PROTOCOL_VERSION_MIN,
             limits: Limits::default(),
@@ -319,6 +324,11 @@ impl Conn {
     /// Returns whether this attempt to connect is so slow that calls should start another one.
     pub(super) fn is_overdue(&self) -> bool {
         self.redial == Redial::Now
+    }
+
+    /// Returns whether the connection is established and takes calls.
+    pub(super) fn is_usable(&self) -> bool {
+        self.phase == Phase::Ready && !self.is_draining
     }
 
     /// Returns true if the connection has no requests in flight.
@@ -533,10 +543,17 @@ impl Conn {
         self.probed_at = now;
     }
 
-    /// Removes and returns all in-flight requests. Call it when no more responses will arrive.
-    pub(super) fn take_unanswered(&mut self, now: Micros) -> Vec<SentKind> {
-        let ids: Vec<u64> = self.sent.iter().map(|(id, _)| id).collect();
-        ids.into_iter().filter_map(|id| self.take_sent(now, id)).collect()
+    /// Removes the in-flight requests, except a ping and those of the calls that `stays` selects,
+    /// and returns their calls. No response to a removed request may be handled afterwards.
+    pub(super) fn take_unanswered(
+        &mut self,
+        now: Micros,
+        stays: impl Fn(Ticket) -> bool,
+    ) -> Vec<Ticket> {
+        let is_kept = |kind: SentKind| kind.is_ping() || kind.current_attempt().is_some_and(&stays);
+        let leaving = self.sent.iter().filter(|(_, sent)| !is_kept(sent.kind));
+        let ids: Vec<u64> = leaving.map(|(id, _)| id).collect();
+        ids.into_iter().filter_map(|id| self.take_sent(now, id)?.current_attempt()).collect()
     }
 
     /// Removes and returns the in-flight request `id` when its response arrives.
@@ -686,7 +703,7 @@ pub(super) enum TimerAction {
     Slow,
     /// The connection has had no request in flight for `IDLE_US_MAX`.
     Idle,
-    /// The node has timed out: close the connection.
+    /// The node has timed out: close or drain the connection.
     TimedOut,
 }
 

@@ -9,7 +9,7 @@ use super::conn::{
     TimerAction,
 };
 use super::window::Window;
-use super::{ConnId, Core, Micros, Output, Ticket, is_loopback_endpoint};
+use super::{ConnId, Core, Micros, Output, Pending, Ticket, is_loopback_endpoint};
 use crate::Error;
 
 /// How long a control connection may be silent while the client's own data fills the link, in
@@ -77,7 +77,7 @@ impl Core {
     pub fn distrusted(&mut self, now: Micros, conn: ConnId, why: &str) {
         if self.conns.contains_key(&conn) {
             let refusal = Refusal::not_done(ErrorCode::Unauthenticated, why);
-            self.handle_permanent_rejection(now, conn, refusal);
+            self.handle_permanent_rejection(now, conn, &refusal, Pending::frees_lock);
         }
         self.send_waiting(now);
     }
@@ -200,6 +200,7 @@ impl Core {
                 }
                 TimerAction::Idle => self.retire_conn(now, conn),
                 TimerAction::TimedOut if self.may_be_behind_data(now, conn) => self.ping(now, conn),
+                TimerAction::TimedOut if self.must_drain(conn) => self.drain_conn(now, conn),
                 TimerAction::TimedOut => {
                     self.outputs.push_back(Output::Close { conn });
                     let why = self.conn(conn).phase.stall_message();
@@ -280,7 +281,7 @@ impl Core {
     /// one, in microseconds.
     fn further_connect_us(&self, now: Micros, endpoint: usize) -> Option<u64> {
         let mut siblings = self.endpoints.get(endpoint).all_conns().map(|conn| self.conn(conn));
-        let link = siblings.find(|link| link.phase == Phase::Ready)?;
+        let link = siblings.find(|link| link.is_usable())?;
         // TCP, TLS and the handshake take one round trip each.
         let unloaded_us = HEDGE_AFTER_US.max(link.round_trip_us().saturating_mul(4));
         Some(if link.is_loaded(now) { LOADED_SILENCE_US_MAX } else { unloaded_us })
@@ -295,7 +296,7 @@ impl Core {
     /// Returns an endpoint other than `endpoint` with a connection that has completed the
     /// handshake.
     fn other_ready_endpoint(&self, endpoint: usize) -> Option<usize> {
-        let ready = self.conns.values().filter(|conn| conn.phase == Phase::Ready);
+        let ready = self.conns.values().filter(|conn| conn.is_usable());
         ready.map(|conn| conn.endpoint).find(|other| *other != endpoint)
     }
 
@@ -330,18 +331,60 @@ impl Core {
         }
     }
 
+    /// Returns whether a silent connection has a write that must keep waiting for its response.
+    fn must_drain(&self, conn: ConnId) -> bool {
+        let link = self.conn(conn);
+        let mut calls = link.tickets().filter_map(|ticket| self.pending.get(ticket.0));
+        !link.is_replaced() && calls.any(Pending::outlasts_silence)
+    }
+
+    /// Handles a silent connection as failed, but keeps it open for the writes that cannot be
+    /// repeated, because the node may only be paused. Each further ping timeout reviews that.
+    fn drain_conn(&mut self, now: Micros, conn: ConnId) {
+        if !self.conn(conn).is_draining {
+            let (reason, why) = (CloseReason::Unresponsive, Phase::Ready.stall_message());
+            self.retire_idle_siblings(now, conn);
+            let link = self.conns.get_mut(&conn).expect("the caller checked that the entry exists");
+            let endpoint = self.endpoints.get_mut(link.endpoint);
+            endpoint.drain_conn(link.lane, conn);
+            (endpoint.estimate, link.is_draining) = (link.estimate(now, reason), true);
+            let stays =
+                |ticket: Ticket| self.pending.get(ticket.0).is_some_and(Pending::outlasts_silence);
+            let (failed, lane) = (link.endpoint, link.lane);
+            let (moved, problem) =
+                (link.take_unanswered(now, stays), format!("{}: {why}", endpoint.addr));
+            self.retry_in_flight(moved, &problem);
+            self.record_failure(now, conn, (failed, lane, Phase::Ready), why);
+        }
+        self.ping(now, conn);
+    }
+
     /// Removes a failed connection, starts the endpoint's backoff, and retries the in-flight calls
     /// where that is safe.
     fn drop_conn(&mut self, now: Micros, conn: ConnId, reason: CloseReason, why: &str) {
-        let (failed, was_ready) = (self.conn(conn).endpoint, self.conn(conn).phase == Phase::Ready);
-        if was_ready {
+        if self.conn(conn).is_usable() {
             self.retire_idle_siblings(now, conn);
         }
         let link = self.remove_conn(now, conn, reason);
+        let problem = format!("{}: {why}", self.endpoints.get(link.endpoint).addr);
+        self.retry_in_flight(link.tickets(), &problem);
+        if !link.is_draining {
+            self.record_failure(now, conn, (link.endpoint, link.lane, link.phase), why);
+        }
+    }
+
+    /// Starts the backoff of an endpoint whose connection `conn` has failed, and leaves that node.
+    fn record_failure(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        (failed, lane, phase): (usize, Lane, Phase),
+        why: &str,
+    ) {
         let endpoint = self.endpoints.get_mut(failed);
         endpoint.refusal = None;
         endpoint.is_slow = false;
-        if was_ready {
+        if phase == Phase::Ready {
             endpoint.disconnected_at = Some(now);
         }
         // Connections that fail together count once.
@@ -352,9 +395,8 @@ impl Core {
         let problem = format!("{}: {why}", endpoint.addr);
         self.last_errors.record(&endpoint.addr, why);
 
-        self.retry_in_flight(&link, &problem);
         // An earlier attempt to connect may be slow, but still succeed.
-        if !self.attempts(failed, link.lane).any(|other| other < conn) {
+        if !self.attempts(failed, lane).any(|other| other < conn) {
             let certainty = Certainty::NotDone;
             self.fail_waiting_for(failed, &Error::Disconnected { certainty, problem });
         }
@@ -378,7 +420,7 @@ impl Core {
     fn retire_conn(&mut self, now: Micros, conn: ConnId) {
         self.outputs.push_back(Output::Close { conn });
         let link = self.remove_conn(now, conn, CloseReason::Other);
-        self.retry_in_flight(&link, "the client closed the connection");
+        self.retry_in_flight(link.tickets(), "the client closed the connection");
     }
 
     /// Removes a connection, and keeps what it has learned about the link.
@@ -386,14 +428,16 @@ impl Core {
         let link = self.conns.remove(&conn).expect("the caller checked that the entry exists");
         let endpoint = self.endpoints.get_mut(link.endpoint);
         endpoint.remove_conn(link.lane, conn);
-        endpoint.estimate = link.estimate(now, reason);
+        if !link.is_draining {
+            endpoint.estimate = link.estimate(now, reason);
+        }
         endpoint.reply_bytes = link.window.reply_bytes().or(endpoint.reply_bytes);
         link
     }
 
-    /// Retries or fails the calls that were in flight on a removed connection.
-    fn retry_in_flight(&mut self, link: &Conn, problem: &str) {
-        for ticket in link.tickets() {
+    /// Retries or fails the calls that were in flight on a connection that the client has left.
+    fn retry_in_flight(&mut self, calls: impl IntoIterator<Item = Ticket>, problem: &str) {
+        for ticket in calls {
             if let Some(pending) = self.pending.get(ticket.0) {
                 let certainty = pending.certainty_without_response();
                 self.retry_or_fail(ticket, || Error::Disconnected {

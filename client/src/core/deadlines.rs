@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::class::Class;
-use super::conn::Phase;
+use super::conn::Conn;
 use super::id_map::IdMap;
 use super::{Core, Micros, Output, Pending, Ticket};
 use crate::Error;
@@ -83,7 +83,7 @@ impl Core {
             && deadline <= now
         {
             self.deadlines.remove(deadline, ticket);
-            let is_connected = self.conns.values().any(|conn| conn.phase == Phase::Ready);
+            let is_connected = self.conns.values().any(Conn::is_usable);
             if self.extend_deadline(now, ticket, is_connected) {
                 continue;
             }
@@ -131,10 +131,10 @@ impl Core {
         let is_overloaded = self.queue.is_growing(now);
         let pending = self.call(ticket);
         let Some(extended_us) = pending.extended_us else { return false };
-        // A request in flight is at a responsive node, because unanswered pings close a connection.
+        // A node is responsive unless its connection is draining, after an unanswered ping.
         // A watch has no latency to learn from, so it waits while any node responds.
-        let is_slow = pending.sent_on.is_some()
-            || pending.role.belongs_to_watch() && is_connected
+        let is_slow = pending.sent_on.is_some_and(|(conn, _)| !self.conn(conn).is_draining)
+            || pending.role.belongs_to_watch() && (is_connected || now < self.responsive_until)
             || self.is_in_backlog(pending) && !is_overloaded
             || extended_us + EXTENSION_STEP_US <= FAILOVER_LATENCIES * self.latency.us();
         let extends = is_slow && extended_us < EXTENSION_US_MAX;

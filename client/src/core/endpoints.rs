@@ -25,6 +25,8 @@ pub(super) struct Endpoint {
     mentioned_at: Option<u64>,
     /// The connections of each lane, oldest first.
     conns: [Vec<ConnId>; 2],
+    /// The connections that have left their lane, and only await responses.
+    draining: Vec<ConnId>,
     /// The number of pending calls that only this endpoint may receive.
     pub(super) pinned_calls: usize,
     /// The last request that asked this node whether it has become the leader.
@@ -56,6 +58,7 @@ impl Endpoint {
             node: None,
             mentioned_at: None,
             conns: [Vec::new(), Vec::new()],
+            draining: Vec::new(),
             pinned_calls: 0,
             probe: None,
             failures: 0,
@@ -75,7 +78,7 @@ impl Endpoint {
     }
 
     pub(super) fn all_conns(&self) -> impl Iterator<Item = ConnId> {
-        self.conns.iter().flatten().copied()
+        self.conns.iter().flatten().chain(&self.draining).copied()
     }
 
     pub(super) fn add_conn(&mut self, lane: Lane, conn: ConnId) {
@@ -84,6 +87,12 @@ impl Endpoint {
 
     pub(super) fn remove_conn(&mut self, lane: Lane, conn: ConnId) {
         self.conns[lane as usize].retain(|other| *other != conn);
+        self.draining.retain(|other| *other != conn);
+    }
+
+    pub(super) fn drain_conn(&mut self, lane: Lane, conn: ConnId) {
+        self.remove_conn(lane, conn);
+        self.draining.push(conn);
     }
 
     /// Records that the node has declined to serve, because it is behind, starting or stopping.
@@ -157,10 +166,9 @@ impl Endpoints {
         self.leader
     }
 
-    /// Returns the indexes of all endpoints except the presumed leader.
-    pub(super) fn others(&self) -> impl Iterator<Item = usize> + use<> {
-        let leader = self.leader;
-        (0..self.all.len()).filter(move |other| *other != leader)
+    /// Returns the indexes of all endpoints except `endpoint`.
+    pub(super) fn others(&self, endpoint: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.all.len()).filter(move |other| *other != endpoint)
     }
 
     pub(super) fn set_leader(&mut self, endpoint: usize) {
@@ -227,7 +235,7 @@ impl Endpoints {
         let is_former = |endpoint: &Endpoint| node.is_some() && endpoint.node == node;
         self.has_moved |= self.all.iter().any(is_former);
         let is_full = self.all.len() >= ENDPOINTS_MAX;
-        let replaceable = self.others().filter(|other| {
+        let replaceable = self.others(self.leader).filter(|other| {
             let endpoint = self.get(*other);
             let is_used = endpoint.pinned_calls > 0 || endpoint.all_conns().next().is_some();
             !is_used && endpoint.mentioned_at.is_some() && (is_full || is_former(endpoint))

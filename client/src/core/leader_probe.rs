@@ -13,11 +13,13 @@ use super::{ConnId, Core, Micros, Pending, Role};
 const PROBE_TIMEOUT_US: u64 = 1_000_000;
 
 impl Core {
-    /// Returns the connection to the presumed leader on which a response is the most overdue.
-    /// Returns `None` if the client knows no other node to fail over to, or needs no leader.
+    /// Returns the connection on which a response is the most overdue, among those that lead to the
+    /// presumed leader or are draining. Returns `None` if the client knows no other node to fail
+    /// over to, or needs no leader.
     fn monitored_leader_conn(&self) -> Option<ConnId> {
-        let conns = self.endpoints.get(self.endpoints.leader()).all_conns();
-        let conn = conns.min_by_key(|conn| self.conn(*conn).suspected_at());
+        let leader = self.endpoints.leader();
+        let conns = self.conns.iter().filter(|(_, it)| it.endpoint == leader || it.is_draining);
+        let conn = conns.min_by_key(|(_, link)| link.suspected_at()).map(|(conn, _)| *conn);
         conn.filter(|_| self.follows_leader && self.endpoints.has_alternatives())
     }
 
@@ -35,7 +37,7 @@ impl Core {
         self.conn_mut(conn).record_probe(now);
         // Use the lane of the overdue request, which then has a connection to the successor.
         let class = Class::prompt_in(self.conn(conn).lane);
-        for other in self.endpoints.others() {
+        for other in self.endpoints.others(self.conn(conn).endpoint) {
             let probe = self.endpoints.get(other).probe;
             if probe.is_none_or(|probe| self.pending.get(probe.0).is_none()) {
                 let deadline = now.plus(PROBE_TIMEOUT_US);

@@ -64,6 +64,25 @@ impl Pending {
         self.endpoint.is_none() && self.request.is_idempotent()
     }
 
+    /// Returns whether the call stays on a silent connection, because only the response there can
+    /// tell its outcome.
+    pub(super) fn outlasts_silence(&self) -> bool {
+        self.endpoint.is_none() && !self.request.is_idempotent()
+    }
+
+    /// Returns whether the call is retried after `refusal`, although that error is final. Nodes
+    /// reject a login between the two steps of a rotation. A session survives that, so its releases
+    /// and the open watches do too.
+    pub(super) fn outlasts(&self, refusal: &Refusal) -> bool {
+        refusal.code == ErrorCode::Unauthenticated
+            && (self.frees_lock() || self.role.belongs_to_watch())
+    }
+
+    /// Returns whether the call is a session's release, withdrawal or resignation.
+    pub(super) fn frees_lock(&self) -> bool {
+        self.session.is_some() && self.share() == WindowShare::Release
+    }
+
     /// Sets the wait of a timed lock acquisition to the time remaining, so that a retry does not
     /// restart the wait.
     pub(super) fn update_remaining_wait(&mut self, now: Micros) {

@@ -14,6 +14,9 @@ use crate::Error;
 
 /// The timeout of the status request that discovers the other nodes, in microseconds.
 const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
+/// How long a node counts as responsive after it has refused a handshake, in microseconds. This
+/// covers the backoff and the next handshake, which a node delays after failed logins.
+const RESPONSIVE_US: u64 = 4_000_000;
 
 const MISMATCHED_RESPONSE: &str = "received a response that does not match its request";
 
@@ -21,7 +24,13 @@ impl Core {
     /// Handles the first message on a connection. It is either the node's `Welcome` or a rejection
     /// of the handshake.
     pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, kind: u8, body: &[u8]) {
-        let welcome = match Welcome::decode(kind, Bytes::copy_from_slice(body)) {
+        let welcome = Welcome::decode(kind, Bytes::copy_from_slice(body));
+        if let Ok(Err(refusal)) = &welcome
+            && (!is_permanent(refusal.code) || refusal.code == ErrorCode::Unauthenticated)
+        {
+            self.responsive_until = now.plus(RESPONSIVE_US);
+        }
+        let welcome = match welcome {
             Ok(Ok(welcome)) => welcome,
             Ok(Err(refusal)) if is_permanent(refusal.code) => {
                 return self.handle_refused_handshake(now, conn, refusal);
@@ -82,28 +91,31 @@ impl Core {
             let message = format!("{addr}: {}", refusal.message);
             self.rejection = Some(Refusal { message, ..refusal.clone() });
         }
-        self.handle_permanent_rejection(now, conn, refusal);
+        self.handle_permanent_rejection(now, conn, &refusal, |call| call.outlasts(&refusal));
     }
 
     /// Handles a node's permanent rejection of this client. If all known nodes have rejected the
-    /// client, fails every call that is queued for the leader.
+    /// client, fails the calls that are queued for the leader, except those that `waits` selects.
     pub(super) fn handle_permanent_rejection(
         &mut self,
         now: Micros,
         conn: ConnId,
-        refusal: Refusal,
+        refusal: &Refusal,
+        waits: impl Fn(&Pending) -> bool,
     ) {
         let endpoint = self.conn(conn).endpoint;
         let why = refusal.message.clone();
         let message = format!("{}: {why}", self.endpoints.get(endpoint).addr);
-        let refusal = Refusal { message, ..refusal };
+        let refusal = Refusal { message, ..refusal.clone() };
         self.fail_waiting_for(endpoint, &Error::Refused(refusal.clone()));
         self.close_conn(now, conn, &why);
         self.endpoints.get_mut(endpoint).refusal = Some(refusal.clone());
         if self.endpoints.take_refusals() {
             for ticket in self.queue.tickets().collect::<Vec<Ticket>>() {
                 // Completing one call can complete others, so this call may already be gone.
-                if let Some(pending) = self.pending.get(ticket.0) {
+                if let Some(pending) = self.pending.get(ticket.0)
+                    && !waits(pending)
+                {
                     let error = pending.final_error(refusal.clone());
                     self.finish(ticket, Err(error));
                 }
@@ -120,6 +132,11 @@ impl Core {
         body: &[u8],
     ) {
         let (kind, request_id) = (header.kind, header.request_id);
+        let link = self.conn(conn);
+        if link.is_draining && request_id != 0 && link.sent_kind(request_id).is_none() {
+            // The request has moved to another connection.
+            return;
+        }
         let handled = if kind == kind::EVENTS {
             self.handle_events(now, conn, request_id, body)
         } else if StreamResponse::has_kind(kind) {
@@ -232,7 +249,7 @@ impl Core {
     fn handle_connection_error(&mut self, now: Micros, conn: ConnId, response: Response) {
         let why = if let Response::Error(refusal) = response {
             self.avoid_if_declining(now, conn, &refusal);
-            if is_graceful_shutdown(&refusal) {
+            if is_planned_close(&refusal) {
                 self.requeue_unanswered(now, conn);
             }
             refusal.to_string()
@@ -283,13 +300,11 @@ impl Core {
         }
     }
 
-    /// Requeues all in-flight calls of a connection after a graceful shutdown. The node has
+    /// Requeues all in-flight calls of a connection after a planned close. The node has
     /// responded to every request that it accepted, so these calls were not applied.
     fn requeue_unanswered(&mut self, now: Micros, conn: ConnId) {
-        for sent in self.conn_mut(conn).take_unanswered(now) {
-            if let Some(ticket) = sent.current_attempt() {
-                self.requeue(ticket);
-            }
+        for ticket in self.conn_mut(conn).take_unanswered(now, |_| false) {
+            self.requeue(ticket);
         }
     }
 
@@ -403,6 +418,9 @@ impl Core {
             (code, None) if is_node_failure(code) => {
                 self.leader_unavailable(now, conn, refusal.retry_after_ms);
             }
+            _ if self.pending.get(ticket.0).is_some_and(|call| call.outlasts(refusal)) => {
+                self.leader_unavailable(now, conn, None);
+            }
             _ => return false,
         }
         true
@@ -425,10 +443,10 @@ impl Core {
     }
 }
 
-/// Returns true if a connection-level error announces a graceful shutdown of the node. In that
-/// case, the unanswered requests were not applied.
-fn is_graceful_shutdown(error: &Refusal) -> bool {
-    (error.code, error.certainty) == (ErrorCode::ShuttingDown, Certainty::NotDone)
+/// Returns true if a connection-level error announces a planned close, as at a shutdown or at the
+/// end of a login. In that case, the unanswered requests were not applied.
+fn is_planned_close(error: &Refusal) -> bool {
+    !is_permanent(error.code) && error.certainty == Certainty::NotDone
 }
 
 /// Returns whether `code` means that a node serves no request of this client.

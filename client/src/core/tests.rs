@@ -21,9 +21,11 @@ mod forwarding;
 mod lanes;
 mod leader_probe;
 mod locks;
+mod logins;
 mod recovery;
 mod revisions;
 mod sessions;
+mod silence;
 mod slow;
 mod streams;
 mod watches;
@@ -572,16 +574,16 @@ fn sessionless_write_is_retried_if_not_applied() {
 /// Regression: a put arrived after a node that was shutting down had stopped reading. The put was
 /// not applied, but its outcome was reported as unknown.
 #[test]
-fn unanswered_write_is_retried_after_graceful_shutdown() {
-    let mut world = World::with_leader();
-    let ticket = world.call(put(), 5_000 * MS);
-    let mut shutdown = BytesMut::new();
-    Refusal::not_done(ErrorCode::ShuttingDown, "it stops").encode_into(0, &mut shutdown);
-    world.deliver("a:1", shutdown);
-    world.advance(50 * MS);
-    world.welcome("a:1", 1, None);
-    world.answer("a:1", PUT_DONE);
-    assert_eq!(world.result(ticket), Ok(PUT_DONE));
+fn unanswered_write_is_retried_after_a_planned_close() {
+    for code in [ErrorCode::ShuttingDown, ErrorCode::Unavailable] {
+        let mut world = World::with_leader();
+        let ticket = world.call(put(), 5_000 * MS);
+        world.answer_to("a:1", 0, &refusal(code, Certainty::NotDone));
+        world.advance(50 * MS);
+        world.welcome("a:1", 1, None);
+        world.answer("a:1", PUT_DONE);
+        assert_eq!(world.result(ticket), Ok(PUT_DONE));
+    }
 }
 
 #[test]

@@ -22,7 +22,9 @@ fn idle_control_connection_is_closed_when_the_data_connection_times_out() {
     world.call(put(), 5_000 * MS);
     assert_eq!(world.addrs.len(), 2);
     world.advance(1_010 * MS);
-    assert!(world.addrs.is_empty());
+    assert!(
+        matches!(world.core.conns.values().collect::<Vec<_>>()[..], [data] if data.is_draining)
+    );
 }
 
 #[test]

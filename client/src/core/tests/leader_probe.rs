@@ -101,3 +101,18 @@ fn replaced_leader_that_answers_pings_may_finish_its_write() {
     world.answer_to("a:1", write.id, &PUT_DONE);
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
 }
+
+#[test]
+fn probes_continue_after_the_ping_timeout_while_a_write_waits() {
+    let (mut world, ticket) = unanswered(put());
+    for (role, ms) in [(Role::Follower, 3_000), (Role::Leader, 600)] {
+        assert!(world.done.is_empty());
+        for _ in 0..ms / 10 {
+            world.advance(10 * MS);
+            if world.has_request("b:1") {
+                world.answer("b:1", status(2, role));
+            }
+        }
+    }
+    assert_eq!(world.certainty(ticket), Certainty::Unknown);
+}

@@ -52,9 +52,9 @@ fn large_request_does_not_time_out_while_in_transit() {
 fn dead_node_times_out_within_seconds_for_any_request_size() {
     for (request, ms) in [(put(), 1_010), (large_put(), 3_010)] {
         let mut world = World::with_leader();
-        let ticket = world.call(request, 60_000 * MS);
+        world.call(request, 60_000 * MS);
         world.advance(ms * MS);
-        assert_eq!(world.certainty(ticket), Certainty::Unknown);
+        assert!(!world.core.conn(world.link("a:1")).is_usable());
     }
 }
 
@@ -219,11 +219,14 @@ fn ping_timeout_backs_off_after_a_timeout_and_returns() {
             world.welcome("a:1", 1, None);
         }
         world.advance(1_300 * MS);
-        if !world.done.contains_key(&ticket) {
-            world.answer("a:1", PUT_DONE);
-            world.answer("a:1", Response::Pong);
+        let survives = world.core.conn(world.link("a:1")).is_usable();
+        world.answer("a:1", PUT_DONE);
+        world.answer("a:1", Response::Pong);
+        assert_eq!(world.result(ticket), Ok(PUT_DONE));
+        if !survives {
+            world.break_link("a:1");
         }
-        world.result(ticket).is_ok()
+        survives
     };
     assert_eq!([(); 3].map(|()| survives_pause(&mut world)), [false, true, true]);
     for _ in 0..2 {

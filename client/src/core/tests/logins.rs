@@ -1,0 +1,62 @@
+//! Tests of the time between the two steps of a rotation, in which nodes reject the client's login.
+
+use protocol::{KeyRange, Watch};
+
+use super::*;
+use crate::core::{WatchId, WatchOutput, WatchSpec};
+
+/// Advances the clock while the node refuses every handshake with `code`.
+fn refuse_logins(world: &mut World, code: ErrorCode, ms: u64) {
+    for _ in 0..ms / 10 {
+        world.advance(10 * MS);
+        while world.links.contains_key("a:1") {
+            world.refuse("a:1", code);
+        }
+    }
+}
+
+/// Regression: the first rejected login failed a watch, and an expired JWT did so after 5 s.
+#[test]
+fn watch_waits_for_a_login_as_long_as_for_a_slow_cluster() {
+    for (refusal, reported) in [
+        (ErrorCode::Unauthenticated, ErrorCode::Unauthenticated),
+        (ErrorCode::Unavailable, ErrorCode::Timeout),
+    ] {
+        let mut world = World::with_leader();
+        world.break_link("a:1");
+        let spec = WatchSpec::new(Watch::new(KeyRange::key("k")), 5.into(), 5_000 * MS);
+        world.core.open_watch(world.now, WatchId(1), WatchSpec { adapts_timeout: true, ..spec });
+        refuse_logins(&mut world, refusal, 29_900);
+        assert_eq!(world.core.poll_watch_output(), None);
+        refuse_logins(&mut world, refusal, 200);
+        let output = world.core.poll_watch_output();
+        assert!(matches!(output, Some((_, WatchOutput::Failed(it))) if it.code() == reported));
+    }
+}
+
+#[test]
+fn watch_reports_a_rejected_certificate_at_once() {
+    let mut world = World::new(&["a:1"]);
+    let spec = WatchSpec::new(Watch::new(KeyRange::key("k")), 5.into(), 5_000 * MS);
+    world.core.open_watch(world.now, WatchId(1), spec);
+    world.drain_outputs();
+    world.core.distrusted(world.now, world.link("a:1"), "it was revoked");
+    assert!(matches!(world.core.poll_watch_output(), Some((_, WatchOutput::Failed(_)))));
+}
+
+/// Regression: a rejected login ended a release, so the session kept the lock after the rotation.
+#[test]
+fn release_waits_for_a_login_while_other_calls_fail() {
+    let (mut world, session) = World::with_session();
+    world.core.release_unwatched(world.now, session, Bytes::from_static(b"job"), 41);
+    world.drain_outputs();
+    world.answer("a:1", refusal(ErrorCode::Unauthenticated, Certainty::NotDone));
+    world.break_link("a:1");
+    let write = world.call_in(session, put(), 5_000 * MS);
+    refuse_logins(&mut world, ErrorCode::Unauthenticated, 1_000);
+    assert_eq!(world.result(write).unwrap_err().code(), ErrorCode::Unauthenticated);
+    world.next_link();
+    world.welcome("a:1", 1, None);
+    world.advance(100 * MS);
+    assert!(matches!(world.take("a:1").request, Request::LockRelease { token: 41, .. }));
+}
