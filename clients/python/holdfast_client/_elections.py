@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Sequence
-from typing import Callable, NamedTuple, Optional
+from typing import NamedTuple, Optional
 
 from . import _messages as messages
 from ._calls import Stream
@@ -17,10 +17,10 @@ from ._messages import Certainty, Error, Origin
 from ._sessions import SessionState, State, quietly
 from ._steps import Flow, Signal, Wait
 from ._traffic import Lane
-from ._transactions import Delete, If, ModRevision, Operation, Put, Require, holds
+from ._transactions import Delete, ModRevision, Operation, Put, Require, holds
 from ._types import TIMED, Event, EventKind
 from ._watches import WatchStream
-from .errors import Code, Compacted, ConditionFailed, error_of
+from .errors import Code, Compacted, NotHolder, error_of
 
 KEY_PREFIX = b"elections/"
 """The prefix of an election's key, which keeps elections from overwriting application keys."""
@@ -76,14 +76,12 @@ class LeadershipState(LockState):
     def proclaim(self, value: Text, timeout: Optional[float]) -> Flow[int]:
         name, session = self.names[0], self.holder()
         put: list[Operation] = [Require(holds(name, self.held())), Put(KEY_PREFIX + name, value, session.id)]
-        return (yield from self._change(session, lambda: put, timeout))
+        return (yield from self._change(session, put, timeout))
 
     def _release(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
         # Delete the key before releasing the lock, so that the key cannot outlive the leadership.
-        try:
-            yield from self._delete_key(session, token, timeout)
-        except ConditionFailed:
-            pass  # Another leader owns the election key, so the lock is lost too. The release below reports the loss.
+        # After an error, the caller releases the lock in the background.
+        yield from self._delete_key(session, token, timeout)
         yield from super()._release(session, token, timeout)
 
     def _release_in_background(self, session: SessionState, token: int) -> Flow[None]:
@@ -91,18 +89,16 @@ class LeadershipState(LockState):
         yield from quietly(self._delete_key(session, token, session.ttl))
         yield from super()._release_in_background(session, token)
 
-    def _delete_key(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[int]:
+    def _delete_key(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
         """Deletes the election key if this candidate still leads, or if its lock was revoked but the key is unchanged."""
-        name = self.names[0]
+        name, key = self.names[0], KEY_PREFIX + self.names[0]
+        try:
+            yield from self._change(session, [Require(holds(name, token)), Delete(key)], timeout)
+        except NotHolder:
+            # This condition needs the permission to read the key, which a candidate may lack.
+            yield from quietly(self._change(session, [Require(ModRevision(key) == self._revision), Delete(key)], timeout))
 
-        def delete() -> list[Operation]:
-            key = KEY_PREFIX + name
-            is_unchanged = ModRevision(key) == self._revision
-            return [If([holds(name, token)], [], [Require(is_unchanged)]), Delete(key)]
-
-        return (yield from self._change(session, delete, timeout))
-
-    def _change(self, session: SessionState, change: Callable[[], Sequence[Operation]], timeout: Optional[float]) -> Flow[int]:
+    def _change(self, session: SessionState, change: Sequence[Operation], timeout: Optional[float]) -> Flow[int]:
         """Updates the election key. First waits for the previous update, so that the older update cannot overwrite this one."""
         until = self._core.until(timeout)
         while self._is_update_pending and self._core.now < until and session.state() is not State.LOST:
@@ -114,7 +110,7 @@ class LeadershipState(LockState):
             raise error_of(Error(Code.TIMEOUT, Certainty.NOT_DONE, problem))
 
         def build(origin: Origin) -> messages.Transaction:
-            return messages.Transaction(origin, change())
+            return messages.Transaction(origin, change)
 
         left = None if isinstance(until, AdaptiveDeadline) else until - self._core.now
         done = yield from session.write(build, left, messages.TransactionDone, self._finish_in_background, Lane.CONTROL)

@@ -38,8 +38,7 @@ from holdfast_client._steps import Send, Wait
 from holdfast_client._types import ChangePosition, Event, Item, RangeItem
 
 LEADS = t.Require(t.Holds(b"chief", 41))
-SAID = t.ModRevisionIs(t.Relation.EQUAL, KeyRange.key(b"elections/chief"), 9)
-TAKE_BACK = (t.If((t.Holds(b"chief", 41),), (), (t.Require(SAID),)), t.Delete(KeyRange.key(b"elections/chief")))
+TAKE_BACK = (LEADS, t.Delete(KeyRange.key(b"elections/chief")))
 FULL = m.Error(Code.RESOURCE_EXHAUSTED, m.Certainty.NOT_DONE, "the disk is full")
 DONE = m.TransactionDone(9, (t.Done(), t.Done()))
 
