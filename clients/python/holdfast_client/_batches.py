@@ -48,6 +48,9 @@ class Part:
     def has_writes(self) -> bool:
         return not _READ_KINDS.issuperset([request.kind for request in self.requests])
 
+    def is_repeatable(self) -> bool:
+        return self._is_deduplicated or not self.has_writes()
+
     def set_origin(self, index: int, origin: Origin) -> None:
         """Makes a write part of a session, so that it is retried after a lost reply."""
         request = self.requests[index]

@@ -12,7 +12,7 @@ from typing import Any, Callable, Optional, Protocol, TypeVar
 from . import _messages as messages
 from ._batches import Part
 from ._frames import HEADER_BYTES, Body, encode_body
-from ._links import AdaptiveDeadline, Latency, Link
+from ._links import AdaptiveDeadline, Latency, Link, is_name
 from ._messages import Certainty, Error, NodeStatus, Welcome
 from ._queue import PERIOD_SECONDS, Queues, Ticket
 from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, failure, is_refusal, is_safe_to_retry
@@ -71,6 +71,10 @@ def immediately(function: Callable[[], T]) -> Flow[T]:
 
 def _reads_state(message: Any) -> bool:
     return not message.has_writes() if type(message) is Part else type(message) in STATE_READS
+
+
+def _is_repeatable(message: Any) -> bool:
+    return message.is_repeatable() if type(message) is Part else is_safe_to_retry(message)
 
 
 def _is_final(message: Any, answer: Error, attempts: Attempts, nodes: Sequence[str]) -> bool:
@@ -188,8 +192,9 @@ class Core:
         return AdaptiveDeadline(until) if self._adapts_timeout else until
 
     def look_for_leader(self, silent: str) -> None:
-        """Asks the other nodes in the background whether one of them leads, if the client sends its requests to the `silent` node."""
-        if silent == self._target and not self.closed:
+        """Asks the other nodes in the background whether one of them leads, if requests go to the `silent` node or a write waits there."""
+        if (silent == self._target or self._link(silent).has_waiting_write) and not self.closed:
+            self._link(silent).has_waiting_write = False
             others = [address for address in self._nodes if address != silent and address not in self._probed]
             self.spawned.extend([self._probe(address, silent) for address in others])
             self._probed.update(others)
@@ -247,9 +252,11 @@ class Core:
             message = "could not close %d sessions; their locks stay held until their TTL expires: %s"
             logging.getLogger(__package__).warning(message, len(self.sessions), failures[0])
 
-    def call(self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None) -> Flow[T]:
+    def call(
+        self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None, awaits_login: bool = False
+    ) -> Flow[T]:
         """Sends a request with retries and returns its response. `build` creates the request for each attempt."""
-        answer, _ = yield from self.exchange(build, until, *expected, lane=lane)
+        answer, _ = yield from self.exchange(build, until, *expected, lane=lane, awaits_login=awaits_login)
         return answer
 
     def exchange(
@@ -261,6 +268,7 @@ class Core:
         cancel: Optional[Signal] = None,
         as_stream: bool = False,
         hold_seconds: float = 0.0,
+        awaits_login: bool = False,
     ) -> Flow[tuple[T, float]]:
         """Like `call`, but also returns the time at which the successful attempt was sent.
 
@@ -271,6 +279,8 @@ class Core:
 
         `hold_seconds` is the longest time for which a node may hold the first attempt as a long poll. The deadline is postponed by
         the time that the poll was actually held, so the retries after a failed poll get the caller's timeout and no more.
+
+        With `awaits_login`, a rejected login is retried until the deadline, because it may be between the two steps of a rotation.
         """
         began, attempts, adapts = self.now, NO_ATTEMPTS, type(until) is AdaptiveDeadline
         answer: Any = NOT_SENT
@@ -305,7 +315,8 @@ class Core:
                 stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
                 link, batch = self._link(address), requests if type(message) is Part else ()
                 connect = (link, retry_until + hold_seconds, self._connect_seconds)
-                answer = yield Send(address, requests[0], attempt_until + hold_seconds, cancel, stream, *connect, used_lane, ticket, batch)
+                sending = (*connect, used_lane, ticket, batch, 0.0 if _is_repeatable(message) else retry_until)
+                answer = yield Send(address, requests[0], attempt_until + hold_seconds, cancel, stream, *sending)
                 if ticket:
                     ticket.queue.leave(ticket, self.now)
             except BaseException as error:
@@ -339,6 +350,7 @@ class Core:
                 attempts = Attempts()
             answer = self._note_rejection(address, answer)
             attempts.note(address, answer)
+            attempts.was_answered |= link.refused_at >= sent
             nodes = self._endpoints if replica else self._nodes
             # Avoid an address only if connecting was slow. A quick failure, such as a node restart, is cheap to repeat.
             if isinstance(answer, Unreachable) and self.now >= min(attempt_until, retry_until, sent + SLOW_CONNECT_SECONDS):
@@ -346,7 +358,7 @@ class Core:
                 # One slow node has probably failed. If all are slow, the network is the likely cause.
                 if all(map(self._is_avoided, nodes)):
                     self._record_connect_latency(self.now - sent)
-            if _is_final(message, answer, attempts, nodes):
+            if _is_final(message, answer, attempts, nodes) and not (awaits_login and answer.code == Code.UNAUTHENTICATED):
                 raise failure(type(message), answer, attempts.may_have_applied)
             self._check_allowed(message, attempts)
             if replica:
@@ -420,7 +432,7 @@ class Core:
     def _link(self, address: str) -> Link:
         if address not in self._links:
             self._forget_former_nodes()
-            self._links[address] = Link(functools.partial(self.on_silence, address), {address} == set(self._endpoints))
+            self._links[address] = Link(functools.partial(self.on_silence, address), {address} == set(self._endpoints), is_name(address))
         return self._links[address]
 
     def _forget_former_nodes(self) -> None:
@@ -527,7 +539,7 @@ class Core:
     def _backoff(self, rounds: int, answer: Error, elapsed: float) -> float:
         """The delay before a retry, after every node has failed `rounds` times: none at first, then exponential backoff with jitter."""
         pause = min(BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN * 2 ** min(rounds, 10)) if rounds else 0.0
-        if answer.code != Code.TOO_MANY_REQUESTS:
+        if answer.code not in (Code.TOO_MANY_REQUESTS, Code.UNAUTHENTICATED):
             pause = min(pause, max(SEARCH_SECONDS, elapsed / 10))
         return max(pause * (1 + self.random.random()) / 2, (answer.retry_after_ms or 0) / 1000)
 

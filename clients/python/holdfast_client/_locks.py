@@ -204,7 +204,7 @@ class LockState:
             try:
                 return (yield from session.release(self.names[0], token, session.ttl))
             except HoldfastError as error:
-                if error.code not in (Code.TIMEOUT, Code.TOO_MANY_REQUESTS) or session.state() is State.LOST:
+                if error.code not in (Code.TIMEOUT, Code.TOO_MANY_REQUESTS, Code.UNAUTHENTICATED) or session.state() is State.LOST:
                     raise
 
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Callable, Optional
 
 from ._codec import Malformed
 from ._frames import FORWARDING_SINCE, Body, FrameReader, encode_body, encode_frame
 from ._links import Link
 from ._messages import Certainty, Error, Events, Hello, Ping, WatchCancel, WatchOpen, Welcome, kind_of
+from ._retries import RETRYABLE
 from .errors import Code
 
 VERSION_MIN = 1
@@ -26,7 +27,7 @@ PING_SECONDS = 0.25
 PING_SECONDS_MAX = 5.0
 """The ping interval doubles after each ping, up to this limit, because a lock or watch may wait for hours."""
 DEAD_SECONDS = 1.75
-"""The client closes the connection if the node transfers no bytes for this long after a ping, or for two round trips if that is longer."""
+"""The client leaves the connection if the node transfers no bytes for this long after a ping, or for two round trips if that is longer."""
 BACKED_OFF_DEAD_SECONDS_MAX = 7.0
 """The limit on the ping timeout that repeated timeouts can cause."""
 SUSPECT_SECONDS = 0.05
@@ -58,6 +59,10 @@ class ConnectionState:
         """When the last answered ping was sent, and its round-trip time."""
         self.has_lost_streams = False
         """Whether the connection ended while watch streams were open."""
+        self.is_draining = False
+        """Whether a ping has timed out, and the connection stays open only for the replies to writes that cannot be repeated."""
+        self.staying: Callable[[float], Collection[int]] = lambda _: ()
+        """Returns the IDs of the requests that wait on a silent connection at the given time. The owner of the socket sets it."""
         self._outstanding: dict[int, bool] = {}
         """The outstanding requests by ID. Each value states whether a caller is still waiting for the response."""
         self._handlers: dict[int, Callable[[Any], object]] = {}
@@ -89,7 +94,7 @@ class ConnectionState:
             # The connection was idle, so the node's silence counts only from now.
             self.active_at, self._probed_at = now, None
         self._ping_interval = PING_SECONDS
-        first_id, version = self._last_id + 1, self.welcome.version if self.welcome and not self.ended else 0
+        first_id, version = self._last_id + 1, self.welcome.version if self.welcome and not self.ended and not self.is_draining else 0
         for request in requests:
             if request.since <= version and len(request.data) <= self._request_bytes_max:
                 self._send(request._replace(is_forwardable=False) if version < FORWARDING_SINCE else request)
@@ -133,7 +138,8 @@ class ConnectionState:
         The client uses only half of the node's limit on outstanding requests, because older nodes count blocked lock acquires
         against that limit.
         """
-        return self.welcome is not None and self.ended is None and len(self._outstanding) + unsent < self.welcome.inflight_requests_max // 2
+        is_open = self.ended is None and not self.is_draining
+        return is_open and self.welcome is not None and len(self._outstanding) + unsent < self.welcome.inflight_requests_max // 2
 
     def has_streams(self) -> bool:
         return bool(self._streams)
@@ -157,7 +163,7 @@ class ConnectionState:
         outstanding = self._outstanding
         try:
             for request_id, message in self._reader.receive(data):
-                if outstanding.get(request_id) and request_id not in self._handlers and type(message) is not Welcome:
+                if outstanding.get(request_id) and request_id not in self._handlers and self.welcome and type(message) is not Welcome:
                     del outstanding[request_id]
                     self.responses[request_id] = message
                 else:
@@ -189,20 +195,34 @@ class ConnectionState:
         return min(self._suspect_at, self._probed_at + self._dead_seconds)
 
     def check(self, now: float) -> None:
-        """Pings a silent node that has a request outstanding. Fails the connection if the ping times out or the node was replaced."""
+        """Pings a silent node that has a request outstanding. Leaves the connection if the ping times out or the node was replaced."""
         if now < self.check_at():
             return
         link, silence = self._link, now - self.active_at
         if self.welcome and self._probed_at is None:
             self._ping(now)
         elif self._probed_at is not None and now >= self._probed_at + self._dead_seconds:
-            link.round_trip.record(now, min(self._dead_seconds, BACKED_OFF_DEAD_SECONDS_MAX / 2))
-            self.end(f"the node was unresponsive for {silence:.1f} s")
+            if not self.is_draining:
+                link.round_trip.record(now, min(self._dead_seconds, BACKED_OFF_DEAD_SECONDS_MAX / 2))
+            self._drain(now, f"the node was unresponsive for {silence:.1f} s")
         elif (link.replaced_at if self.welcome else link.bypassed_at) > self.active_at:
             self.end(f"the node was unresponsive for {silence:.1f} s, and another node is the leader")
         elif link.on_silence:
             self._suspect_at = now + max(SUSPECT_SECONDS / 2, silence / 10)
+            link.has_waiting_write |= self.is_draining
             link.on_silence()
+
+    def _drain(self, now: float, reason: str) -> None:
+        """Fails the requests of a silent connection, except the writes that cannot be repeated. Their node may only be paused."""
+        staying = set(self.staying(now)) & self._outstanding.keys()
+        if not staying:
+            self.end(reason)
+            return
+        self.is_draining, self._probed_at, self._dead_seconds = True, now, PING_SECONDS
+        error = Error(Code.UNAVAILABLE, Certainty.UNKNOWN, f"{self.address}: {reason}")
+        for request_id in sorted(self._outstanding.keys() - staying):
+            self._complete(request_id, error)
+            self._outstanding[request_id] = False
 
     def _suspicion(self, now: float, seconds_min: float) -> float:
         """Returns when a reply that the node should send at once becomes overdue."""
@@ -227,6 +247,8 @@ class ConnectionState:
         """Explains why a request cannot be sent."""
         if self.welcome is None:
             return self._error(Code.BAD_REQUEST, "cannot send a request before the handshake is complete")
+        if self.is_draining:
+            return self._error(Code.UNAVAILABLE, "the node is unresponsive")
         if not self.supports(request):
             problem = f"{request.name} needs protocol version {request.since}, but the node supports {self.welcome.version}; upgrade it"
             return self._error(Code.UNSUPPORTED_VERSION, problem)
@@ -243,13 +265,19 @@ class ConnectionState:
 
     def _take(self, request_id: int, message: Any) -> None:
         if request_id == 0 and isinstance(message, Error):
-            # An error with request ID 0 applies to all outstanding requests. A node that shuts down cleanly has executed none of them.
-            self._end(message)
+            # An error with request ID 0 applies to all outstanding requests. Only a planned close, whose code is retryable, can
+            # promise that none of them was executed.
+            is_certain = message.code in RETRYABLE or self.welcome is None
+            self._end(message if is_certain else message._replace(certainty=Certainty.UNKNOWN))
         elif request_id not in self._outstanding:
             raise Malformed(f"received a response with unknown request ID {request_id}")
         else:
             if isinstance(message, Welcome):
                 self._on_welcome(message)
+            elif self.welcome is None and isinstance(message, Error) and message.code in (*RETRYABLE, Code.UNAUTHENTICATED):
+                self._link.refused_at = self.active_at
+            if self.is_draining and not self._outstanding[request_id]:
+                return  # The request has failed already. If it is a watch stream, further frames may follow.
             if request_id not in self._streams or not isinstance(message, Events):
                 self._complete(request_id, message)
             elif request_id in self._handlers:

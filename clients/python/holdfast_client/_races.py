@@ -20,10 +20,10 @@ class Closable(Protocol):
 C = TypeVar("C", bound=Closable)
 
 
-def race(dial: Callable[[int, Optional[Signal]], Union[C, Error]], delay: float, cancel: Optional[Signal]) -> Union[C, Error]:
+def race(dial: Callable[[Optional[Signal]], Union[C, Error]], delay: float, cancel: Optional[Signal]) -> Union[C, Error]:
     """Starts another attempt after `delay`, which then doubles, until one succeeds. Closes the connections of the others.
 
-    `dial` takes the number of the attempt, and a signal that aborts it.
+    `dial` takes a signal that aborts the attempt.
     """
     results: queue.SimpleQueue[tuple[int, Any]] = new_mailbox()
     abort, is_over = Signal(), False
@@ -37,7 +37,7 @@ def race(dial: Callable[[int, Optional[Signal]], Union[C, Error]], delay: float,
 
     def run(attempt: int) -> None:
         try:
-            results.put((attempt, dial(attempt, abort)))
+            results.put((attempt, dial(abort)))
         except Exception as problem:  # noqa: BLE001 (the caller raises it)
             results.put((attempt, problem))
         close_unclaimed()
@@ -53,7 +53,7 @@ def race(dial: Callable[[int, Optional[Signal]], Union[C, Error]], delay: float,
         if cancel:
             cancel.waiters.add(abort.notify)
         if (cancel and cancel.was_notified) or not start(0):
-            return dial(0, cancel)
+            return dial(cancel)
         latest = 0
         while True:
             try:

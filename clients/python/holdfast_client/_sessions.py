@@ -190,11 +190,12 @@ class SessionState(Writes):
         """
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
-            if isinstance(write, messages.LockRelease) or (lane is Lane.CONTROL and _is_release(write)):
+            frees_lock = isinstance(write, messages.LockRelease) or (lane is Lane.CONTROL and _is_release(write))
+            if frees_lock:
                 yield from self._core.await_abandoned_writes(until)
             reserved = 0 if _is_release(write) else RESERVED_FROM_ACQUIRES if lane is Lane.CONTROL else RESERVED
             write = write._replace(origin=(yield from self._next_origin(request, until, reserved)))
-            answer = yield from self._call(lambda: write, until, expected, lane=lane)
+            answer = yield from self._call(lambda: write, until, expected, lane=lane, awaits_login=frees_lock)
             self._sequences.free(request)
             return answer
         except BaseException as error:
@@ -288,11 +289,13 @@ class SessionState(Writes):
         self._core.sessions.pop(self, None)
         self._core.lost_sessions.discard(self)
 
-    def _call(self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None) -> Flow[T]:
+    def _call(
+        self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None, awaits_login: bool = False
+    ) -> Flow[T]:
         if not self._process.is_current():
             raise self.lost()
         try:
-            return (yield from self._core.call(build, until, *expected, lane=lane))
+            return (yield from self._core.call(build, until, *expected, lane=lane, awaits_login=awaits_login))
         except HoldfastError as error:
             self._note(error)
             raise
@@ -302,9 +305,9 @@ class SessionState(Writes):
         try:
             while True:
                 try:
-                    return (yield from self._call(lambda: message, self.ends_at(), *expected, lane=lane))
+                    return (yield from self._call(lambda: message, self.ends_at(), *expected, lane=lane, awaits_login=True))
                 except HoldfastError as error:
-                    if error.code != Code.TIMEOUT or self.state() is State.LOST:
+                    if error.code not in (Code.TIMEOUT, Code.UNAUTHENTICATED) or self.state() is State.LOST:
                         raise
         finally:
             self._sequences.free(request)

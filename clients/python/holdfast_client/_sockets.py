@@ -15,13 +15,13 @@ import selectors
 import socket
 import ssl
 import threading
-from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Callable, Optional, Union
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
+from ._links import Link
 from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, new_mailbox, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
@@ -40,17 +40,14 @@ IDLE_MAX = 16
 CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
 
 
-def _connect(address: str, until: float, attempt: int) -> socket.socket:
-    """Connects to the first of a node's addresses that accepts. Each address gets an equal share of the remaining time.
-
-    Parallel attempts, which `attempt` numbers, begin with different addresses.
-    """
-    found = deque(_resolve(*split_endpoint(address), until))
-    found.rotate(-attempt)
+def _connect(address: str, until: float, link: Link) -> tuple[socket.socket, str]:
+    """Connects to the first of a node's IP addresses that accepts, and also returns it. Each gets an equal share of the remaining time."""
+    name, port = split_endpoint(address)
+    hosts = link.begin_attempt([host for host, _ in _resolve(name, port, until)], now())
     problem = OSError("the host name resolved to no addresses")
-    for tried, place in enumerate(found):
+    for tried, host in enumerate(hosts):
         try:
-            return socket.create_connection(place, max(0.001, (until - now()) / (len(found) - tried)))
+            return socket.create_connection((host, port), max(0.001, (until - now()) / (len(hosts) - tried))), host
         except OSError as error:
             problem = error
     raise problem
@@ -86,11 +83,12 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
 class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
-    def __init__(self, step: Send, client: str, cluster_id: Optional[int], credentials: Credentials, attempt: int) -> None:
+    def __init__(self, step: Send, client: str, cluster_id: Optional[int], credentials: Credentials) -> None:
         """Connects to the node of `step`. Raises `OSError` if the node cannot be reached."""
         address, until = step.address, _connect_until(step)
         self._process = current_process()
-        self._socket = _connect(address, until, attempt)
+        self._link = step.link or Link()
+        self._socket, self._host = _connect(address, until, self._link)
         prepare(self._socket)
         tls = credentials.context()
         if tls:
@@ -104,22 +102,29 @@ class Connection:
         """The number of requests that have timed out, and that the node may still execute."""
         self.received_bytes = 0
         """The bytes that arrived during the last call of `send`."""
-        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), step.link)
+        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), self._link)
+        self.on_drain: Optional[Callable[[], None]] = None
+        """Called once if a ping times out while a write keeps the connection open."""
         self._was_full = False
         """Whether the last send left bytes unsent."""
 
     def handshake(self, until: float) -> Any:
         """Completes the handshake. Returns the node's `Welcome`, or an `Error`."""
         self._await_responses(1, now(), until)
+        if self.state.welcome:
+            self._link.record_handshake(self._host)
         return self.state.responses.pop(self.state.hello_id)
 
-    def send(self, requests: Sequence[Body], time: float, until: float, stays_open: bool = False) -> list[Any]:
+    def send(self, requests: Sequence[Body], time: float, until: float, stays_open: bool = False, stays_until: float = 0.0) -> list[Any]:
         """Sends requests at the current `time`, and returns a reply or an `Error` for each.
 
-        A timeout ends the connection, unless it `stays_open`. The caller must then `drain` or close it.
+        A timeout ends the connection, unless it `stays_open`. The caller must then `drain` or close it. The node's silence ends
+        the connection only after `stays_until`.
         """
         self.received_bytes, count = 0, len(requests)
         first_id = self.state.send_all(requests, time)
+        if stays_until:
+            self.state.staying = lambda time: range(first_id, first_id + count) if time < stays_until else ()
         self._await_responses(count, time, until, stays_open)
         take = self.state.responses.pop
         if stays_open and len(self.state.responses) < count:
@@ -180,6 +185,9 @@ class Connection:
                 state.end("timed out waiting for a response", Code.TIMEOUT)
             elif time >= check_at:
                 state.check(time)
+                if state.is_draining and (on_drain := self.on_drain):
+                    self.on_drain = None
+                    on_drain()
             else:
                 if state.outgoing:
                     self._send_some()
@@ -310,7 +318,7 @@ class Pool:
             return self._send_on(connection, key, step)
         self._close_stale()
         dial, delay = functools.partial(self._dial, step, cluster_id, on_welcome), step.redial_seconds()
-        answer = race(dial, delay, step.cancel) if delay else dial(0, step.cancel)
+        answer = race(dial, delay, step.cancel) if delay else dial(step.cancel)
         if isinstance(answer, Connection):
             return self._send_on(answer, key, step)
         if isinstance(answer, Rejected) and answer.code == Code.TOO_MANY_REQUESTS:
@@ -323,11 +331,11 @@ class Pool:
         return answer
 
     def _dial(
-        self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None], attempt: int, cancel: Optional[Signal]
+        self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None], cancel: Optional[Signal]
     ) -> Union[Connection, Error]:
         """Connects to the node of `step`, and completes the handshake."""
         try:
-            connection = Connection(step, self._client, cluster_id, self._credentials, attempt)
+            connection = Connection(step, self._client, cluster_id, self._credentials)
         except (OSError, ValueError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
         is_open = False
@@ -373,12 +381,15 @@ class Pool:
                     return subscription
                 if cancel:
                     cancel.waiters.add(connection.shut_down)
-            sent_at = now()
-            answers = connection.send(step.batch or (step.request,), sent_at, step.until, ticket is not None and ticket.has_effect)
+            # The idle connections have probably gone silent too, and each would hold a write until its deadline.
+            sent_at, connection.on_drain = now(), self._close_idle
+            answers = connection.send(
+                step.batch or (step.request,), sent_at, step.until, ticket is not None and ticket.has_effect, step.stays_until
+            )
             if ticket and connection.overdue:
                 is_handed_over = self._start_draining(connection, ticket)
             elif connection.state.ended is None:
-                is_reusable = not connection.state.outstanding()
+                is_reusable = not connection.state.outstanding() and not connection.state.is_draining
                 if ticket:
                     ticket.reply_bytes = connection.received_bytes
                     if connection.state.last_ping[0] >= sent_at:
@@ -391,6 +402,7 @@ class Pool:
             if cancel:
                 cancel.waiters.discard(connection.shut_down)
             self._busy.discard(connection)
+            connection.on_drain = None
             if not is_handed_over:
                 self._put_back(key, connection, is_reusable and not (cancel and cancel.was_notified))
 

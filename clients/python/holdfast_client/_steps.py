@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 REDIAL_SECONDS_MIN = 0.2
 REDIAL_SECONDS_MAX = 1.0
-"""The bounds on how long the first connection attempt to the only endpoint runs alone."""
+"""The bounds on how long the first connection attempt runs alone, if an address may have several nodes."""
 
 
 class Signal:
@@ -56,14 +56,13 @@ class Send(NamedTuple):
     """The request's place in its queue. The runner records the size of the reply there."""
     batch: Sequence[Body] = ()
     """Requests that replace `request`. The result is then a list with a reply or an `Error` for each, or one `Error` if none was sent."""
+    stays_until: float = 0.0
+    """Until this time, the request waits for its reply even on a silent connection, because it cannot be repeated."""
 
     def redial_seconds(self) -> Optional[float]:
-        """How long to wait for a handshake before a parallel attempt starts; `None` for no further attempt.
-
-        The only endpoint of a client may be a load balancer, which chooses a node for each connection, and may choose a dead one.
-        """
-        may_be_balancer = self.link and self.link.is_only_endpoint
-        return min(max(REDIAL_SECONDS_MIN, self.connect_seconds), REDIAL_SECONDS_MAX) if may_be_balancer else None
+        """How long to wait for a handshake before a parallel attempt starts, in case the first has reached a dead node; `None` for never."""
+        may_differ = self.link and self.link.may_have_several_nodes()
+        return min(max(REDIAL_SECONDS_MIN, self.connect_seconds), REDIAL_SECONDS_MAX) if may_differ else None
 
 
 class Unreachable(Error):

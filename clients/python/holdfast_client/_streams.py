@@ -11,6 +11,7 @@ from typing import Any, Callable, Optional, cast
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
+from ._links import Link
 from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, now, prepare, split_endpoint
 from ._protocol import ConnectionState
@@ -21,8 +22,6 @@ from ._subscriptions import Action, Subscription
 from ._traffic import Lane
 from .errors import Code
 
-HEAD_START_SECONDS = 0.25
-"""How long the client tries to connect to one of a node's IP addresses before it also tries the next."""
 ABANDONED_SECONDS = 1.0
 """How long after its request an unwanted reply to a read may still occupy a data connection. The client then replaces the connection."""
 NEVER = float("inf")
@@ -52,7 +51,7 @@ async def wait_until(woken: asyncio.Future[None], until: float) -> None:
 class Call:
     """The requests of one caller on a connection."""
 
-    __slots__ = ("answers", "done", "first_id", "missing", "requests", "sent_at", "ticket", "until")
+    __slots__ = ("answers", "done", "first_id", "missing", "requests", "sent_at", "stays_until", "ticket", "until")
 
     def __init__(self, requests: Sequence[Body], count: int, until: float, ticket: Optional[Ticket], done: asyncio.Future[None]) -> None:
         self.requests = requests
@@ -64,6 +63,7 @@ class Call:
         self.first_id = 0
         """The ID of the first request; 0 while the requests are unsent."""
         self.sent_at = NEVER
+        self.stays_until = 0.0
 
 
 class Connection(asyncio.Protocol):
@@ -79,6 +79,8 @@ class Connection(asyncio.Protocol):
         self._unsent_count = 0
         self._sent: dict[int, Call] = {state.hello_id: self._hello}
         """The call of each unanswered request. A cancelled call with a ticket stays here, because its reply will occupy the link."""
+        sent = self._sent
+        state.staying = lambda time: [request_id for request_id, call in sent.items() if time < call.stays_until and not call.done.done()]
         self._callers = 0
         self._deadline = NEVER
         """A time at or before the earliest deadline of a call."""
@@ -102,6 +104,7 @@ class Connection(asyncio.Protocol):
         """Queues the requests of a step. The caller must `complete` the call next."""
         requests = step.batch or (step.request,)
         call = Call(requests, len(requests), step.until, step.ticket, self._loop.create_future())
+        call.stays_until = step.stays_until
         self._unsent[call] = None
         self._unsent_count += call.missing
         return call
@@ -200,7 +203,7 @@ class Connection(asyncio.Protocol):
     def _pump(self) -> None:
         """Writes pending bytes, delivers responses, and sets the timer."""
         self._pump_handle, state = None, self.state
-        if self._unsent and (self._is_writable or state.ended):
+        if self._unsent and (self._is_writable or state.ended or state.is_draining):
             self._send_unsent()
         # Write pending bytes unless the transport is closing, because uvloop raises on a write to a closing transport.
         if state.outgoing and not self._transport.is_closing():
@@ -209,7 +212,7 @@ class Connection(asyncio.Protocol):
             self._buffered_bytes = self._transport.get_write_buffer_size()
         if state.responses:
             self._deliver()
-        if self._is_retired:
+        if self._is_retired or state.is_draining:
             self.retire()
         if state.ended:
             self._transport.abort()
@@ -319,7 +322,9 @@ class Connections:
             return Subscription(step.address, step.stream, connection.schedule)
         call = connection.start(step)
         answers = await connection.complete(call)
-        if call.first_id and (connection.state.ended or (call.missing and connection.state.is_silent_since(call.sent_at))):
+        if call.first_id and (
+            connection.state.ended or ((call.missing or connection.state.is_draining) and connection.state.is_silent_since(call.sent_at))
+        ):
             self._retire_silent(call.sent_at)
         return answers if step.batch else answers[0]
 
@@ -405,23 +410,24 @@ class Connections:
 
     async def _dial(self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Optional[Error]:
         address, seconds = step.address, max(CONNECT_SECONDS, step.connect_seconds)
-        opened: list[Connection] = []
+        link, opened = step.link or Link(), list[Connection]()
 
-        async def open_connection(state: ConnectionState) -> Connection:
+        async def open_connection(state: ConnectionState) -> tuple[Connection, str]:
             # Register the connection in this task, because `wait_for` can drop the result or swallow a cancellation.
-            connection = await _open(state, self._credentials.context(), now() + seconds)
+            connection, host = await _open(state, self._credentials.context(), link)
             opened.append(connection)
             self._open_connections.setdefault(key, []).append(connection)
             connection.lost.add_done_callback(lambda _: self._on_lost(key, connection))
             if self._closed:
                 connection.close()
-            return connection
+            return connection, host
 
         try:
-            state = ConnectionState(address, self._client, cluster_id, now(), self._credentials.login(address), step.link)
-            connection = await asyncio.wait_for(open_connection(state), seconds)
+            state = ConnectionState(address, self._client, cluster_id, now(), self._credentials.login(address), link)
+            connection, host = await asyncio.wait_for(open_connection(state), seconds)
             hello_response = await connection.handshake(now() + seconds)
             if isinstance(hello_response, Welcome):
+                link.record_handshake(host)
                 on_welcome(hello_response)
                 return None
             connection.close()
@@ -446,21 +452,23 @@ def _wake(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-async def _open(state: ConnectionState, tls: Optional[ssl.SSLContext], until: float) -> Connection:
-    """Connects to the first address of a node that accepts."""
-    loop, (host, port) = asyncio.get_running_loop(), split_endpoint(state.address)
-    if isinstance(loop, asyncio.BaseEventLoop):
-        return (await loop.create_connection(lambda: Connection(state), host, port, ssl=tls, happy_eyeballs_delay=HEAD_START_SECONDS))[1]
-    # Resolve the host here and try its addresses one by one, because uvloop does not implement `happy_eyeballs_delay`. Each address
-    # gets an equal share of the remaining time.
-    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    problem: Exception = OSError("the host name resolved to no addresses")
-    for tried, (*_, place) in enumerate(found):
-        opening = loop.create_connection(lambda: Connection(state), str(place[0]), port, ssl=tls, server_hostname=host if tls else None)
+async def _open(state: ConnectionState, tls: Optional[ssl.SSLContext], link: Link) -> tuple[Connection, str]:
+    """Connects to the first IP address of a node that accepts, and also returns it. A parallel attempt overtakes a silent address."""
+    loop, (name, port) = asyncio.get_running_loop(), split_endpoint(state.address)
+    try:
+        found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    except socket.gaierror:
+        found = await loop.getaddrinfo(name, port, type=socket.SOCK_STREAM)
+    problem = OSError("the host name resolved to no addresses")
+    for host in link.begin_attempt([str(place[0]) for *_, place in found], now()):
         try:
-            return (await asyncio.wait_for(opening, (until - now()) / (len(found) - tried)))[1]
+            _, connection = await loop.create_connection(
+                lambda: Connection(state), host, port, ssl=tls, server_hostname=name if tls else None
+            )
         except ssl.SSLError:
             raise
-        except (OSError, asyncio.TimeoutError) as error:
+        except OSError as error:
             problem = error
+        else:
+            return connection, host
     raise problem

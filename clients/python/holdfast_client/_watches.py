@@ -71,7 +71,7 @@ class WatchStream(Stream[Event]):
 
     def open(self) -> Flow[WatchStream]:
         """Opens the watch by fetching its start position from a node. Every change after that position is delivered."""
-        yield from self._read(self._core.until(self._timeout))
+        yield from self._read(self._core.until(self._timeout), awaits_login=False)
         return self
 
     def mirror(self) -> WatchStream:
@@ -139,7 +139,7 @@ class WatchStream(Stream[Event]):
             self._check_open()
             # Send a watch request without a start position. The node responds with its current position.
             probe = self._watch._replace(after=None, wait=False)
-            reply, _ = yield from self._core.exchange(lambda: probe, until, Events, cancel=self._closed)
+            reply, _ = yield from self._core.exchange(lambda: probe, until, Events, cancel=self._closed, awaits_login=not self._keys)
             revision = reply.upto.revision
             if not self._keys:
                 yield from self._catch_up(revision, until)
@@ -294,13 +294,15 @@ class WatchStream(Stream[Event]):
                 yield subscription.wait(until, self._closed)
         return None, frames
 
-    def _read(self, until: float) -> Flow[None]:
+    def _read(self, until: float, awaits_login: bool = True) -> Flow[None]:
         """Fetches the available events with one non-waiting request, and buffers them."""
-        reply, after = yield from self._request(until, wait=False)
+        reply, after = yield from self._request(until, wait=False, awaits_login=awaits_login)
         assert isinstance(reply, Events)
         self._apply(reply, after)
 
-    def _request(self, until: float, wait: bool) -> Flow[tuple[Union[Events, Subscription], Optional[ChangePosition]]]:
+    def _request(
+        self, until: float, wait: bool, awaits_login: bool = True
+    ) -> Flow[tuple[Union[Events, Subscription], Optional[ChangePosition]]]:
         """Requests events from the watch's current position. Returns the reply and the position that the request used.
 
         With `wait`, the request is a long poll or opens a stream; for a stream, the reply is a `Subscription`. The time for which a
@@ -321,7 +323,7 @@ class WatchStream(Stream[Event]):
             hold = WAIT_SECONDS if wait and is_first else 0.0
             try:
                 reply, _ = yield from self._core.exchange(
-                    build, until, *expected, lane=lane, cancel=self._closed, as_stream=wait, hold_seconds=hold
+                    build, until, *expected, lane=lane, cancel=self._closed, as_stream=wait, hold_seconds=hold, awaits_login=awaits_login
                 )
                 return reply, after
             except Compacted:

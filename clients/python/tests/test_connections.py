@@ -24,7 +24,7 @@ from support import (
     wait_for,
 )
 
-from holdfast_client import Client, Item, KeyRange, OutcomeUnknown, Unavailable, aio
+from holdfast_client import Client, Item, KeyRange, Unavailable, aio
 from holdfast_client import _messages as m
 from holdfast_client._frames import encode_body, encode_frame
 from holdfast_client._platform import now
@@ -55,13 +55,11 @@ def quick_failure_detection() -> Iterator[None]:
 
 class Connections(unittest.TestCase):
     @quick_failure_detection()
-    def test_silent_node_makes_a_read_fail_over_and_a_write_unknown(self) -> None:
+    def test_silent_node_makes_a_read_fail_over(self) -> None:
         silent, other = Node(self, lambda request: None), Node(self, lambda request: GOT if isinstance(request, m.Get) else None)
         for call in (on_threads, on_tasks):
             with self.subTest(call.__name__):
                 self.assertEqual(call([silent.endpoint, other.endpoint], "get", "city"), GOT.item)
-                with self.assertRaisesRegex(OutcomeUnknown, "unresponsive for"):
-                    call([silent.endpoint, other.endpoint], "put", "city", "Bonn")
 
     @mock.patch("holdfast_client._protocol.PING_SECONDS", 0.01)
     def test_slow_node_that_answers_pings_is_not_abandoned(self) -> None:

@@ -96,6 +96,31 @@ class ConnectionStates(unittest.TestCase):
         self.state.check(3 * PING_SECONDS + DEAD_SECONDS)
         self.assert_ended(request, Code.UNAVAILABLE, m.Certainty.UNKNOWN)
 
+    def test_write_stays_on_a_silent_connection_while_other_requests_fail(self) -> None:
+        # Regression: the ping timeout ended the connection, so a pause of 2 s gave a write an unknown outcome.
+        self.handshake()
+        put = encode_body(m.Put(m.NO_SESSION, "city", "Bonn"))
+        read, first, second = (self.state.send(request, 0.0) for request in (GET, put, put))
+        self.state.staying = lambda time: (first, second) if time < 10 * DEAD_SECONDS else ()
+        for time in (PING_SECONDS, 2 * DEAD_SECONDS, 4 * DEAD_SECONDS):
+            self.state.check(time)
+        self.assertEqual(self.state.responses.pop(read).certainty, m.Certainty.UNKNOWN)
+        self.assertEqual(self.state.responses.pop(self.state.send(put, 4 * DEAD_SECONDS)).certainty, m.Certainty.NOT_DONE)
+        self.assertFalse(self.state.has_capacity())
+        self.state.receive(frame(read, m.Got(9, None)) + frame(first, m.PutDone(9)), 5 * DEAD_SECONDS)
+        self.assertEqual(self.state.responses, {first: m.PutDone(9)})
+        del self.state.responses[first]
+        for time in (6 * DEAD_SECONDS, 20 * DEAD_SECONDS):
+            self.state.check(time)
+        self.assert_ended(second, Code.UNAVAILABLE, m.Certainty.UNKNOWN)
+
+    def test_invalid_frame_leaves_the_outstanding_requests_unknown(self) -> None:
+        # Regression: the certainty of the invalid frame was reported for the earlier writes too.
+        self.handshake()
+        request = self.state.send(GET, 0.0)
+        self.state.receive(frame(0, m.Error(Code.BAD_FRAME, m.Certainty.NOT_DONE, "wrong checksum")), 0.0)
+        self.assert_ended(request, Code.BAD_FRAME, m.Certainty.UNKNOWN)
+
     def test_idle_connection_is_not_pinged(self) -> None:
         self.handshake()
         self.state.check(1e6)
