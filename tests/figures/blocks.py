@@ -13,8 +13,6 @@ from figures.results import Results, Unusable
 SYSTEMS = ["holdfast", "etcd", "zookeeper"]
 # The systems of `compare`, with each API beside its original, and their colors.
 APIS = {"holdfast": "#0072b2", "holdfast-etcd": "#56b4e9", "etcd": "#d55e00", "holdfast-zookeeper": "#56b4e9", "zookeeper": "#e69f00"}
-# The share of its capacity that an overloaded Go client should complete.
-OVERLOAD_TARGET = 0.9
 README_WORK = {
     "put:1x1": "Durable puts, one client",
     "put:30x33": "Durable puts, 990 in flight",
@@ -122,12 +120,8 @@ def native_go(results: Results) -> str:
     limits = {"link": "10 kB gets, 100 Mbit/s link", "cores": "Puts, cores shared with the load"}
     overloads = ((label, report[f"overload {limit}"]) for limit, label in limits.items())
     overload = table(
-        ["Twice the capacity", "Successes ÷ capacity", f"Target of {OVERLOAD_TARGET}", "Goroutines", "Locks lost"],
-        (
-            [label, ranged(rounds(row, "success_share")), "Met" if row["success_share"] >= OVERLOAD_TARGET else "Missed"]
-            + [number(row["goroutines"]), str(row["locks_lost"])]
-            for label, row in overloads
-        ),
+        ["Twice the capacity", "Successes ÷ capacity", "Goroutines", "Locks lost"],
+        ([label, ranged(rounds(row, "success_share")), number(row["goroutines"]), str(row["locks_lost"])] for label, row in overloads),
     )
     return f"{speed}\n\n{overload}"
 
