@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,6 +25,9 @@ __all__ = ["TARGET", "Cluster", "Failure", "Link", "Port", "clear_settings", "me
 HOST = private_host()
 UNCERTIFIED_HOST = private_host(network=197)
 """A host that the proxy's certificate does not name."""
+NAME = "cluster.holdfast.test"
+NAME_HOSTS = (HOST, UNCERTIFIED_HOST)
+"""The addresses of `NAME`, for a process that runs behind `name_resolver`."""
 
 _SMALL = ("--slot-bytes", "1MiB", "--value-bytes-max", "16KiB", "--client-threads", "1", "--tick-ms", "100", "--heartbeat-ms", "500")
 
@@ -30,6 +35,19 @@ _SMALL = ("--slot-bytes", "1MiB", "--value-bytes-max", "16KiB", "--client-thread
 def new_cluster(program: str, nodes: int, flags: Sequence[str] = ()) -> Cluster:
     # A long election timeout keeps the leader in place on a loaded machine.
     return Cluster(program, nodes, [*_SMALL, "--election-timeout-ms", "3000", *flags], parent=memory_directory())
+
+
+def name_resolver(directory: Path) -> list[str]:
+    """A command prefix that gives a process its own hosts file, which has `NAME`. Empty if the system allows no mount namespace."""
+    hosts = directory / "hosts"
+    hosts.write_text("".join(f"{host} {NAME}\n" for host in NAME_HOSTS))
+    unshare = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else [])]
+    prefix = [*unshare, "sh", "-c", 'mount --bind "$0" /etc/hosts && RESOLV_MULTI=on exec "$@"', str(hosts)]
+    if shutil.which("unshare") and subprocess.run([*prefix, "true"], check=False, capture_output=True).returncode == 0:
+        return prefix
+    require(os.environ.get("HOLDFAST_TEST_EXTRAS") != "1", "cannot create a mount namespace, which the scenarios with host names need")
+    print("skipping the scenarios with host names: cannot create a mount namespace", flush=True)
+    return []
 
 
 def use_batch_scheduling() -> None:

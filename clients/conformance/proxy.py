@@ -19,7 +19,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Optional
 
-from clusters import HOST, UNCERTIFIED_HOST
+from clusters import HOST, NAME, NAME_HOSTS, UNCERTIFIED_HOST
 
 HEADER = struct.Struct("<4sIIBBHQ")
 """Magic and version, checksum, body length, kind, flags, reserved, request id."""
@@ -115,6 +115,7 @@ class Proxy:
         self._tls = tls
         self._advertised: list[str] = []
         self._faults: dict[int, str] = {}
+        self._paused_until: dict[int, float] = {}
         self._connections: set[Connection] = set()
         self._servers: list[asyncio.AbstractServer] = []
         self._sockets: list[socket.socket] = []
@@ -153,6 +154,19 @@ class Proxy:
         self._faults.update(dict.fromkeys(nodes, fault))
         self.break_connections(fault, nodes)
 
+    def pause(self, seconds: float, nodes: Sequence[int]) -> None:
+        """Delays the requests on all connections, including new ones, as a stopped process does."""
+        self._paused_until.update(dict.fromkeys(nodes, time.monotonic() + seconds))
+
+    async def name_with_hung_address(self, node: int, hung: int) -> str:
+        """An endpoint with two addresses. The one at index `hung` accepts connections and never answers, and the other leads to `node`."""
+        while True:
+            self._sockets.append(socket.create_server((NAME_HOSTS[hung], 0)))
+            port = self._sockets[-1].getsockname()[1]
+            with suppress(OSError):  # The port is in use on the other host.
+                await self._listen(NAME_HOSTS[1 - hung], node, port)
+                return f"{NAME}:{port}"
+
     def heal(self) -> None:
         self._faults.clear()
         self.dead_hosts = 0
@@ -188,8 +202,8 @@ class Proxy:
         if request.name not in ("waiting_watch", "acquire"):
             self._latency_max = max(self._latency_max, time.monotonic() - request.sent_at)
 
-    async def _listen(self, host: str, node: int) -> str:
-        server = await asyncio.start_server(functools.partial(self._serve, node), host, 0, ssl=self._tls)
+    async def _listen(self, host: str, node: int, port: int = 0) -> str:
+        server = await asyncio.start_server(functools.partial(self._serve, node), host, port, ssl=self._tls)
         self._servers.append(server)
         return f"{host}:{server.sockets[0].getsockname()[1]}"
 
@@ -248,6 +262,8 @@ class Proxy:
 
     async def _forward_requests(self, connection: Connection, client: asyncio.StreamReader, node: asyncio.StreamWriter) -> None:
         while frame := await _read_frame(client):
+            if connection.node in self._paused_until:
+                await asyncio.sleep(self._paused_until[connection.node] - time.monotonic())
             await self._up.carry(frame)
             if connection.is_silent:
                 continue

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import os
 import sys
 import threading
 import traceback
@@ -134,7 +135,10 @@ class Driver:
         return ["cancel_after"] if self._client is aio.Client else []
 
     async def do_connect(self, _: None, request: Json) -> None:
-        self._handles[request["as"]] = self._client(request["endpoints"], **pick(request, "timeout", "cacert", "read_from"))
+        if "password_file" in request:
+            os.environ["HOLDFAST_PASSWORD_FILE"] = request["password_file"]
+        options = pick(request, "timeout", "cacert", "read_from", "user", "password")
+        self._handles[request["as"]] = self._client(request["endpoints"], **options)
 
     async def do_close(self, on: Any, request: Json) -> None:
         await done(on.close())
@@ -229,6 +233,30 @@ class Driver:
     async def do_revoke_lock(self, on: Any, request: Json) -> None:
         await done(on.revoke_lock(request["name"], request["token"]))
 
+    async def do_campaign(self, on: Any, request: Json) -> Any:
+        leadership = self._handles[request["as"]] = on.campaign(request["name"], request["value"])
+        await done(leadership.__aenter__() if isinstance(on, aio.Session) else leadership.__enter__())
+        return leadership.token
+
+    async def do_proclaim(self, on: Any, request: Json) -> None:
+        await done(on.proclaim(request["value"]))
+
+    async def do_resign(self, on: Any, request: Json) -> None:
+        await done(on.resign())
+
+    async def do_leader(self, on: Any, request: Json) -> Any:
+        leaders = on.observe(request["name"])
+        return value_of(await leaders.__anext__() if isinstance(on, aio.Client) else next(leaders))
+
+    async def do_append(self, on: Any, request: Json) -> Any:
+        return await done(on.append(request["prefix"], request["value"]))
+
+    async def do_records(self, on: Any, request: Json) -> Any:
+        records, values = on.records(request["prefix"]), list[Optional[str]]()
+        while len(values) < request["count"]:
+            values += map(value_of, await done(records.next()))
+        return values
+
     async def do_watch(self, on: Any, request: Json) -> None:
         self._handles[request["as"]] = await done(on.watch(keys_of(request), **pick(request, "after")))
 
@@ -241,6 +269,12 @@ class Driver:
         else:
             events = await done(on.next(timeout=request.get("wait")))
         return [[text(event.key), value_of(event.item)] for event in events]
+
+    async def do_catch_up(self, on: Any, request: Json) -> Any:
+        revision, events = await done(on.request_progress()), []
+        while on.upto is None or on.upto.revision < revision:
+            events += await self.do_next(on, {})
+        return events
 
 
 def serve_threads() -> None:

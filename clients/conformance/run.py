@@ -20,10 +20,11 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Optional
 
-from clusters import HOST, TARGET, Failure, clear_settings, new_cluster, use_batch_scheduling
+from clusters import HOST, TARGET, Failure, clear_settings, name_resolver, new_cluster, use_batch_scheduling
 from driver import Driver, Json
 from proxy import Proxy
 from scenario import Run
+from users import ADMINISTRATOR, secure
 
 HERE = Path(__file__).resolve().parent
 GO_DRIVER = TARGET / "go-conformance-driver"
@@ -38,14 +39,17 @@ STREAMS_VERSION = 4
 
 
 class Suite:
-    """The resources that all runs share: one three-node cluster and the proxy's certificate."""
+    """The resources that all runs share: one three-node cluster, one node with users, and the proxy's certificate."""
 
     def __init__(self, program: str, is_verbose: bool) -> None:
         self.shared = new_cluster(program, 3)
+        self.secured = new_cluster(program, 1)
+        self._securing: Optional[asyncio.Future[int]] = None
         self._program = program
         self._directory = directory = self.shared.directory
         self._is_verbose = is_verbose
         self._leader: Optional[asyncio.Future[int]] = None
+        self._resolver = name_resolver(directory)
         for kind in (["authority"], ["node", HOST]):
             subprocess.run([program, "cert", *kind, "--dir", directory], check=True, capture_output=True)
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -53,8 +57,9 @@ class Suite:
 
     async def run_driver(self, name: str, command: list[str], scenarios: list[Json]) -> int:
         """Returns the number of failed scenarios."""
-        driver = await Driver.start(name, command)
-        scenarios = [scenario for scenario in scenarios if set(scenario.get("requires", [])) <= set(driver.features)]
+        driver = await Driver.start(name, [*self._resolver, *command])
+        features = {*driver.features, *(["names"] if self._resolver else [])}
+        scenarios = [scenario for scenario in scenarios if set(scenario.get("requires", [])) <= features]
         scenarios = [copy for scenario in scenarios for copy in for_each_version(scenario, driver.features)]
         shared, private = asyncio.Semaphore(SHARED_RUNS_MAX), asyncio.Semaphore(PRIVATE_RUNS_MAX)
 
@@ -97,6 +102,9 @@ class Suite:
                 cluster = new_cluster(self._program, **scenario["cluster"])
                 cleanup.push_async_callback(asyncio.to_thread, cluster.destroy)
                 leader = await asyncio.to_thread(cluster.launch)
+            elif scenario.get("secured"):
+                self._securing = self._securing or asyncio.ensure_future(asyncio.to_thread(secure, self.secured))
+                cluster, leader = self.secured, await self._securing
             else:
                 self._leader = self._leader or asyncio.ensure_future(asyncio.to_thread(self.shared.leader))
                 cluster, leader = self.shared, await self._leader
@@ -112,9 +120,10 @@ class Suite:
             run, began, failure = Run(driver, cluster, leader, faulty), time.monotonic(), None
             await faulty.open(scenario.get("advertise", "direct"), *run.role("follower"))
             await healthy.open()
+            login = ADMINISTRATOR if scenario.get("secured") else {}
             try:
-                await run.connect("client", faulty, options)
-                await run.connect("other", healthy, {"endpoints": "all" if "cluster" in scenario else "leader"})
+                await run.connect("client", faulty, {**login, **options})
+                await run.connect("other", healthy, {**login, "endpoints": "all" if "cluster" in scenario else "leader"})
                 await run.steps(scenario["steps"])
             except Failure as error:
                 failure = error
@@ -197,6 +206,7 @@ async def main() -> int:
         failed = await asyncio.gather(*(suite.run_driver(name, command, scenarios) for name, command in commands.items()))
     finally:
         suite.shared.destroy()
+        suite.secured.destroy()
     return 1 if any(failed) else 0
 
 

@@ -11,6 +11,7 @@ from typing import Any, Callable
 from clusters import Cluster, Failure
 from driver import Driver, Json
 from proxy import REPLIES, Proxy, count_watches
+from users import PASSWORD, User
 
 STEP_SECONDS = 40.0
 """The default limit of a step. Only a failing step takes this long."""
@@ -56,10 +57,14 @@ class Run:
         self._saved: Json = {}
         self._started: dict[str, asyncio.Future[Json]] = {}
         self._clients: list[str] = []
+        self._users: dict[str, User] = {}
         self._actions: dict[str, Callable[[Json], Awaitable[Json]]] = {
             "join": lambda step: self._started.pop(step["call"]),
             "collect": self._collect,
             "fill": self._fill,
+            "log_in": self._log_in,
+            "change_password": self._change_password,
+            "connect_by_name": self._connect_by_name,
             "count_watches": self._count_watches,
             "count_sessions": self._count_sessions,
             "move_node": self._move_node,
@@ -77,6 +82,8 @@ class Run:
         self._instant_actions: dict[str, Callable[[Json], object]] = {
             "break_connections": lambda step: proxy.break_connections(step["fault"], self._nodes(step)),
             "partition": lambda step: proxy.partition(step["fault"], self._nodes(step)),
+            "pause": lambda step: proxy.pause(step["seconds"], self._nodes(step)),
+            "replace_password_file": lambda step: self._users[step["on"]].replace_password_file(),
             "balance_to_dead_hosts": lambda step: setattr(proxy, "dead_hosts", step["count"]),
             "limit_version": lambda step: setattr(proxy, "version_max", step["version"]),
             "limit_rate": lambda step: proxy.limit_rate(step["bits_per_second"]),
@@ -92,8 +99,7 @@ class Run:
 
     async def connect(self, name: str, proxy: Proxy, options: Json) -> None:
         endpoints = [proxy.addresses[node] for node in self.role(options.get("endpoints", "leader"))]
-        await self.steps([{"do": "connect", "as": name, "timeout": TIMEOUT_SECONDS, **options, "endpoints": endpoints}])
-        self._clients.append(name)
+        await self._connect(name, {**options, "endpoints": endpoints})
 
     async def close(self) -> None:
         """Closes the clients. A scenario that tests closing does so in a step."""
@@ -150,6 +156,25 @@ class Run:
 
     def _nodes(self, step: Json) -> list[int]:
         return self.role(step.get("nodes", "all"))
+
+    async def _connect(self, name: str, options: Json) -> Json:
+        await self.steps([{"do": "connect", "as": name, "timeout": TIMEOUT_SECONDS, **options}])
+        self._clients.append(name)
+        return {"result": None}
+
+    async def _connect_by_name(self, step: Json) -> Json:
+        endpoints = [await self._proxy.name_with_hung_address(self.role("leader")[0], step["hung"]) for _ in range(step.get("names", 1))]
+        return await self._connect(step["as"], {"endpoints": endpoints})
+
+    async def _log_in(self, step: Json) -> Json:
+        user = self._users[step["as"]] = await asyncio.to_thread(User, self._cluster, step["tasks"], step["name"])
+        secret = {"password_file": str(user.password_file)} if step.get("from_file") else {"password": step.get("password", PASSWORD)}
+        timeout = step.get("timeout", TIMEOUT_SECONDS)
+        return await self._connect(step["as"], {"endpoints": self._proxy.addresses, "user": user.name, "timeout": timeout, **secret})
+
+    async def _change_password(self, step: Json) -> Json:
+        await asyncio.to_thread(self._users[step["on"]].change_password)
+        return {"result": None}
 
     async def _collect(self, step: Json) -> Json:
         events: list[Any] = []

@@ -11,8 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_client::{
     Certainty, Client, ClientOptions, Condition, Consistency, Error, Expect, Item, KeyRange,
-    LockGuard, LockOptions, Operation, OperationResult, OptimisticTxn, Pipeline, PipelineReply,
-    RangeItem, ReadFrom, Result, Scan, Session, SessionState, Tls, Wait, Watch, Watcher,
+    Leadership, LockGuard, LockOptions, Login, Operation, OperationResult, OptimisticTxn, Pipeline,
+    PipelineReply, RangeItem, ReadFrom, Result, Scan, Session, SessionState, Tls, Wait, Watch,
+    Watcher, secret_in,
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -24,6 +25,7 @@ enum Object {
     Session(Session),
     OptimisticTxn(Arc<Mutex<OptimisticTxn>>),
     Lock(Arc<Mutex<Option<LockGuard>>>),
+    Leadership(Arc<Mutex<Option<Leadership>>>),
     Watcher(Arc<Mutex<Watcher>>),
 }
 
@@ -124,6 +126,14 @@ fn connect(request: &Value) -> Result<Object> {
     if request["read_from"] == "endpoints" {
         options.read_from = ReadFrom::Endpoints;
     }
+    if let Some(user) = request["user"].as_str() {
+        options.login_file = request["password_file"].as_str().map(Into::into);
+        let password = match &options.login_file {
+            Some(file) => secret_in(file).expect("the password file is readable"),
+            None => text(&request["password"]).to_owned(),
+        };
+        options.login = Some(Login::Password { user: user.to_owned(), password });
+    }
     Client::connect(&endpoints, options).map(Object::Client)
 }
 
@@ -140,13 +150,23 @@ async fn call(object: Object, operation: &str, request: &Value) -> Result<Outcom
         (Object::Lock(lock), "release") => {
             json!(lock.lock().await.take().expect("the lock is held").release().await?)
         }
+        (Object::Leadership(leadership), "proclaim") => {
+            let mut leadership = leadership.lock().await;
+            json!(leadership.as_mut().expect("it leads").proclaim(bytes(&request["value"])).await?)
+        }
+        (Object::Leadership(leadership), "resign") => {
+            json!(leadership.lock().await.take().expect("it leads").resign().await?)
+        }
+        (Object::Watcher(watcher), "catch_up") => catch_up(&mut *watcher.lock().await).await?,
         (Object::Watcher(watcher), "next") => {
             let wait = seconds(&request["wait"]).unwrap_or(Duration::MAX);
             let events = tokio::time::timeout(wait, watcher.lock().await.next()).await;
             let events = events.unwrap_or(Ok(Vec::new()))?;
             events.into_iter().map(|event| pair(&event.key, event.item)).collect()
         }
-        (Object::Lock(_) | Object::Watcher(_), _) => panic!("unknown operation {operation}"),
+        (Object::Lock(_) | Object::Leadership(_) | Object::Watcher(_), _) => {
+            panic!("unknown operation {operation}")
+        }
     };
     Ok((result, None))
 }
@@ -200,6 +220,18 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             json!({ "token": state.holder.map(|holder| holder.token), "waiters": state.waiters })
         }
         "revoke_lock" => json!(client.revoke_lock(field("name"), token(request)).await?),
+        "leader" => {
+            let leader = client.observe(field("name")).next().await?;
+            leader.map_or(Value::Null, |leader| text_json(&leader.value))
+        }
+        "append" => json!(client.append(field("prefix"), field("value")).await?),
+        "records" => {
+            let (mut records, mut values) = (client.records(field("prefix"), 0), Vec::new());
+            while (values.len() as u64) < number(&request["count"]) {
+                values.extend(records.next().await?.iter().map(|record| text_json(&record.value)));
+            }
+            values.into()
+        }
         "lock" => {
             let (names, options, wait) = claim(request);
             let ttl = ttl.expect("a client's lock has a TTL");
@@ -244,6 +276,11 @@ async fn on_session(session: Session, operation: &str, request: &Value) -> Resul
             let (names, options, wait) = claim(request);
             return Ok(granted(session.lock_with(names, options, wait).await?));
         }
+        "campaign" => {
+            let leadership = session.campaign(field("name"), field("value"), Wait::Forever).await?;
+            let token = json!(leadership.as_ref().map(Leadership::token));
+            return Ok((token, Some(Object::Leadership(shared(leadership)))));
+        }
         "draft" => return Ok(created(Object::OptimisticTxn(shared(session.draft())))),
         _ => panic!("unknown operation {operation}"),
     };
@@ -269,6 +306,19 @@ async fn on_draft(draft: &mut OptimisticTxn, operation: &str, request: &Value) -
         "commit" => json!(draft.commit().await?),
         _ => panic!("unknown operation {operation}"),
     })
+}
+
+/// Requests progress, and returns the events that precede the report.
+async fn catch_up(watcher: &mut Watcher) -> Result<Value> {
+    watcher.request_progress();
+    let mut pairs = Vec::new();
+    loop {
+        let events = watcher.next().await?;
+        if events.is_empty() {
+            return Ok(pairs.into());
+        }
+        pairs.extend(events.into_iter().map(|event| pair(&event.key, event.item)));
+    }
 }
 
 /// Starts many transactions at once, each in its own task, and cancels those that outlast `seconds`.

@@ -32,6 +32,22 @@ func (d *driver) onClient(ctx context.Context, client *holdfast.Client, r reques
 			result["token"] = state.Token
 		}
 		return result, err
+	case "leader":
+		for leader, err := range client.Observe(ctx, r.Name) {
+			if leader == nil {
+				return nil, err
+			}
+			return string(leader.Value), nil
+		}
+	case "append":
+		return client.Append(ctx, *r.Prefix, r.value())
+	case "records":
+		var values []string
+		for record, err := range client.Follow(ctx, *r.Prefix, 0) {
+			if values = append(values, string(record.Value)); err != nil || len(values) == r.Count {
+				return values, err
+			}
+		}
 	case "watch":
 		var options []holdfast.WatchOption
 		if r.After != nil {
@@ -54,6 +70,12 @@ func (d *driver) onSession(ctx context.Context, session *holdfast.Session, r req
 	case r.Do == "lock":
 		lock, err := session.Lock(ctx, r.Names[0], r.lockOptions()...)
 		return d.keepLock(r, lock, err)
+	case r.Do == "campaign":
+		leadership, err := session.Campaign(ctx, r.Name, r.value())
+		if d.keep(r, leadership, err) != nil {
+			return nil, err
+		}
+		return leadership.Token(), nil
 	case r.Do == "put" && r.Ephemeral:
 		return session.Put(ctx, r.Key, r.value(), holdfast.Ephemeral(session))
 	}
@@ -92,6 +114,16 @@ func onLock(ctx context.Context, lock *holdfast.Lock, r request) (any, error) {
 		return nil, lock.Release(ctx)
 	}
 	return nil, unsupported(r)
+}
+
+func onLeadership(ctx context.Context, leadership *holdfast.Leadership, r request) error {
+	switch r.Do {
+	case "proclaim":
+		return leadership.Proclaim(ctx, r.value())
+	case "resign":
+		return leadership.Resign(ctx)
+	}
+	return unsupported(r)
 }
 
 func onDraft(ctx context.Context, draft *holdfast.Draft, r request) (any, error) {
@@ -133,11 +165,23 @@ func onWatcher(ctx context.Context, watcher *holdfast.Watcher, r request) (any, 
 		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil {
 			err = nil
 		}
-		pairs := []pair{}
-		for _, event := range events {
-			pairs = append(pairs, pair{event.Key, itemText(event.Item)})
+		return eventPairs(events), err
+	case "catch_up":
+		watcher.RequestProgress()
+		for all := []holdfast.Event(nil); ; {
+			events, err := watcher.Next(ctx)
+			if all = append(all, events...); len(events) == 0 {
+				return eventPairs(all), err
+			}
 		}
-		return pairs, err
 	}
 	return nil, unsupported(r)
+}
+
+func eventPairs(events []holdfast.Event) []pair {
+	pairs := []pair{}
+	for _, event := range events {
+		pairs = append(pairs, pair{event.Key, itemText(event.Item)})
+	}
+	return pairs
 }

@@ -28,6 +28,9 @@ type request struct {
 	CACert    string
 	ReadFrom  string `json:"read_from"`
 
+	User, Password string
+	PasswordFile   string `json:"password_file"`
+
 	Key, Name, Lock string
 	Prefix, Value   *string
 	Keys, Names     []string
@@ -37,7 +40,7 @@ type request struct {
 	After           *uint64
 	TTL, Seconds    seconds
 	Wait            *seconds
-	Limit           int
+	Limit, Count    int
 	Times           *int
 
 	Ephemeral, Stale, Shared bool
@@ -50,7 +53,7 @@ type seconds float64
 
 func (s seconds) duration() time.Duration { return time.Duration(float64(s) * float64(time.Second)) }
 
-// driver has the clients, sessions, locks, drafts and watchers by name.
+// driver has the clients, sessions, locks, leaderships, drafts and watchers by name.
 type driver struct{ handles sync.Map }
 
 func main() {
@@ -121,6 +124,8 @@ func (d *driver) execute(ctx context.Context, r request) (any, error) {
 		return d.onSession(ctx, on, r)
 	case *holdfast.Lock:
 		return onLock(ctx, on, r)
+	case *holdfast.Leadership:
+		return nil, onLeadership(ctx, on, r)
 	case *holdfast.Draft:
 		return onDraft(ctx, on, r)
 	case *holdfast.Watcher:
@@ -131,6 +136,7 @@ func (d *driver) execute(ctx context.Context, r request) (any, error) {
 
 func (d *driver) connect(r request) (err error) {
 	config := holdfast.Config{Endpoints: r.Endpoints, Timeout: r.Timeout.duration(), ReadFromEndpoints: r.ReadFrom == "endpoints"}
+	config.User, config.Password, config.PasswordFile = r.User, r.Password, r.PasswordFile
 	if r.CACert != "" {
 		if config.TLS, err = holdfast.LoadTLS(r.CACert, "", ""); err != nil {
 			return err
