@@ -19,6 +19,7 @@ from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, failure, 
 from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
 from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
+from ._waiters import Waiters
 from .errors import Code, HoldfastError, error_of
 
 S = TypeVar("S")
@@ -114,6 +115,7 @@ class Core:
         self.has_cancellation = False
         """Whether applications routinely cancel calls, as they do with asyncio. The runner sets it."""
         self.queues = Queues()
+        self.waiters = Waiters()
         self.closed = False
         """Set when the client starts to close. From then on it sends nothing except requests that close sessions."""
         self.stopped = False
@@ -209,6 +211,7 @@ class Core:
         """Forgets the parent's sessions and background work in a forked child. Keeps the node addresses and the cluster ID."""
         self.closing, self.sessions, self.guards, self.spawned = Signal(), {}, {}, []
         self._probed, self.queues, self.lost_sessions = set(), Queues(), weakref.WeakSet()
+        self.waiters = Waiters()
 
     def check_open(self) -> None:
         if self.closed:

@@ -33,7 +33,7 @@ class Hold(Request):
         self.process = current_process()
         self.session: Optional[SessionState] = None
         self.turn = Signal()
-        """Wakes the thread or task when the previous user of the lock object has finished."""
+        """Wakes the thread or task when the previous user of the lock object has finished, or when it is the next waiter to admit."""
         self.is_releasing = False
         self.is_finished = False
         """Whether the locks were released, or a background task has taken over releasing them."""
@@ -142,10 +142,11 @@ class LockState:
         yield Undo(lambda: self._abandon(hold))
         try:
             self._holds[hold] = None
-            while self._user() is not hold and core.now < until:
+            while not (may_request := self._may_request(hold, wait)) and core.now < until:
                 core.check_open()
                 yield Wait(until, hold.turn)
-            if self._user() is hold and (yield from self._request(hold, until, give_up)):
+            if may_request and (yield from self._request(hold, until, give_up)):
+                core.waiters.leave(self.names, hold.turn)
                 return True
         except BaseException:
             self._abandon(hold)
@@ -154,6 +155,9 @@ class LockState:
             self._finish(hold)
         self._abandon(hold)
         return False
+
+    def _may_request(self, hold: Hold, wait: float) -> bool:
+        return self._user() is hold and (self._uses_given_session or wait <= 0 or self._core.waiters.admit(self.names, hold.turn))
 
     def _request(self, hold: Hold, until: float, give_up: float) -> Flow[bool]:
         """Sends the acquire request. If the lock's own session expires during the wait, queues again in a new session."""
@@ -186,6 +190,7 @@ class LockState:
     def _finish(self, hold: Hold) -> None:
         hold.is_finished = True
         self._core.guards.pop(hold, None)
+        self._core.waiters.leave(self.names, hold.turn)
         self._holds.pop(hold, None)
         if self._holds:
             self._user().turn.notify()
