@@ -129,10 +129,12 @@ impl Compactor {
         self.next_reclaim
     }
 
-    /// Returns the memory of the purge, unless there is none or it waits for a compaction. A purge
-    /// that waits for runs needs no further entry.
+    /// Returns the memory of the purge, unless there is none or it needs applying to continue: it
+    /// may wait for a compaction, or for the rest of a partially applied entry.
     pub(crate) fn running_purge(&self, state: &State) -> Option<PurgeMemory> {
-        let is_running = |_: &_| self.next_reclaim.is_some() || state.feed().has_backlog();
+        let is_running = |_: &_| {
+            !state.is_within_entry() && (self.next_reclaim.is_some() || state.feed().has_backlog())
+        };
         self.purge_limiter.memory().filter(is_running)
     }
 
@@ -326,12 +328,13 @@ fn floor_within(state: &State, changes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
     use engine::Location;
     use protocol::{Lifetime, Operation};
     use raft::NodeId;
     use state::{
-        EntrySource, HistoryPart, LoadedValues, MetadataKind, Progress, SUPPORTED_LEVEL,
-        encode_operations, encode_raise,
+        EntryBuilder, EntrySource, HistoryPart, LoadedValues, MetadataKind, Origin, Progress,
+        SUPPORTED_LEVEL, encode_command, encode_operations, encode_raise,
     };
 
     use super::purge_limiter::{BACKLOG_STEPS_MAX, EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
@@ -469,7 +472,7 @@ mod tests {
 
     /// Regression: while a purge waited for its runs, a follower applied new keys without a limit.
     #[test]
-    fn purge_that_waits_only_for_its_runs_counts_as_running() {
+    fn purge_counts_as_running_unless_it_needs_applying_to_continue() {
         let mut leader = ShortLeader::after_delete(ShortLeader::KEYS);
         let is_running = |leader: &mut ShortLeader| {
             assert_eq!(leader.purge(200, 1, true), BACKLOG_STEPS_MAX);
@@ -480,6 +483,22 @@ mod tests {
         let (part, revision) = (HistoryPart::Window, leader.node.state.read().revision() + 1);
         leader.node.apply(&entry_of(0, &Command::CompactPart { part, revision }));
         assert!(is_running(&mut leader));
+
+        // A paused delete stops the purge, so the rest of its entry must not wait for the purge.
+        let (mut entry, mut put) = (EntryBuilder::new(), BytesMut::new());
+        encode_command(Origin::NONE, &Command::Put { key: "a".into(), value: "".into() }, &mut put);
+        entry.begin(0);
+        for _ in 0..100 {
+            entry.push(&put);
+        }
+        let (payload, loaded) = (entry.finish(), LoadedValues::new());
+        let source =
+            EntrySource { payload: &payload, place: Location::new(2, 1 << 19), loaded: &loaded };
+        let state = leader.node.state.get_mut();
+        let index = state.applied_index() + 1;
+        let applied = state.apply_step(index, &source, &mut ApplyBudget::new(1), &mut vec![]);
+        assert_eq!(applied.unwrap(), Progress::Part);
+        assert!(leader.compactor.running_purge(state).is_none());
     }
 
     /// Regression: the backlog counted changes, and took 64 MiB with keys of 2,000 bytes.
