@@ -366,7 +366,7 @@ impl State {
         }
     }
 
-    /// Describes what the installed lists lack. They have their own warning for a trusted CA.
+    /// Describes what the installed lists lack. `ListFiles` warns about a trusted CA without a list.
     fn gaps(&self) -> impl Iterator<Item = String> {
         let uncovered = self.presented.iter().filter(|(key, _)| {
             self.installed.signed_with(key).next().is_none() && !self.installed.is_trusted(key)

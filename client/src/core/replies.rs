@@ -443,8 +443,8 @@ impl Core {
     }
 }
 
-/// Returns true if a connection-level error announces a planned close, as at a shutdown or at the
-/// end of a login. In that case, the unanswered requests were not applied.
+/// Returns true if a connection-level error announces a planned close, as at a shutdown. In that
+/// case, the unanswered requests were not applied.
 fn is_planned_close(error: &Refusal) -> bool {
     !is_permanent(error.code) && error.certainty == Certainty::NotDone
 }

@@ -54,7 +54,7 @@ pub(super) struct Handshake {
     password: u128,
     in_flight: Option<ZnodeOp>,
     backoff: Backoff,
-    /// The part of that timeout that a renewal before the move grants.
+    /// The timeout that a renewal before the move grants.
     renewed_ms: u64,
     /// While the client has not logged in: when to check the session again.
     check_at_ms: Option<u64>,
