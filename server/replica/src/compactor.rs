@@ -485,18 +485,13 @@ mod tests {
         assert!(is_running(&mut leader));
 
         // A paused delete stops the purge, so the rest of its entry must not wait for the purge.
-        let (mut entry, mut put) = (EntryBuilder::new(), BytesMut::new());
-        encode_command(Origin::NONE, &Command::Put { key: "a".into(), value: "".into() }, &mut put);
-        entry.begin(0);
-        for _ in 0..100 {
-            entry.push(&put);
-        }
-        let (payload, loaded) = (entry.finish(), LoadedValues::new());
+        let (payload, loaded, mut spent) = (put_entry(), LoadedValues::new(), ApplyBudget::new(1));
+        spent.spend(1);
         let source =
             EntrySource { payload: &payload, place: Location::new(2, 1 << 19), loaded: &loaded };
         let state = leader.node.state.get_mut();
         let index = state.applied_index() + 1;
-        let applied = state.apply_step(index, &source, &mut ApplyBudget::new(1), &mut vec![]);
+        let applied = state.apply_step(index, &source, &mut spent, &mut vec![]);
         assert_eq!(applied.unwrap(), Progress::Part);
         assert!(leader.compactor.running_purge(state).is_none());
     }
