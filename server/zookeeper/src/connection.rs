@@ -358,10 +358,15 @@ impl Connection {
         let is_full = self.pipeline.len() >= CALLS_MAX
             || self.pipeline.bytes() >= CALLS_BYTES_MAX
             || self.pipeline.bytes() >= SMALL_BYTES && self.memory.is_nearly_full();
+        // A client takes any reply as a renewal, and these replies need no leader.
+        let is_local = must_be_alone || opcode == Some(op::WHO_AM_I);
         let must_wait = if self.overtakes(xid.zip(opcode)) {
             self.heartbeat.pings() >= CALLS_MAX
         } else {
-            is_full || must_be_alone && !self.pipeline.is_empty() || !self.has_output_room()
+            is_full
+                || must_be_alone && !self.pipeline.is_empty()
+                || is_local && self.heartbeat.pings() > 0
+                || !self.has_output_room()
         };
         if must_wait || self.awaited_login.is_some() {
             return None;

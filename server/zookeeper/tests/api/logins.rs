@@ -6,6 +6,7 @@ use state::Record;
 
 use crate::acls::{certified, sasl, sasl_with};
 use crate::harness::*;
+use crate::slow::ping;
 
 const SHORT: Session = Session { timeout_ms: 3_000, ..NEW };
 
@@ -84,6 +85,24 @@ fn session_lives_for_the_timeout_that_a_handshake_without_a_login_grants() {
         assert_eq!(ensemble.sessions_and_ephemerals(), (1, 1), "on node {node}");
         assert_eq!(resumed.session.timeout_ms, SHORT.timeout_ms);
     }
+}
+
+/// Regression test: a partitioned node answered an `auth` request behind an unconfirmed ping, and
+/// the client took that reply as a renewal.
+#[test]
+fn auth_is_not_answered_before_the_leader_confirms_an_earlier_ping() {
+    let ensemble = Ensemble::start(3);
+    let node = ensemble.cluster().follower();
+    let (mut client, auth) = (ensemble.open(node), Request::auth("digest", "name:secret"));
+    ping(&mut client);
+    let xid = client.send(&auth);
+    assert_eq!([(); 2].map(|()| client.reply().unwrap().xid), [-2, xid]);
+
+    ensemble.cluster().isolate(node);
+    ping(&mut client);
+    client.send(&auth);
+    ensemble.wait(100);
+    assert!(client.raw.poll(ensemble.cluster().now_ms()).is_none());
 }
 
 #[test]

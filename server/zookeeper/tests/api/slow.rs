@@ -7,7 +7,7 @@ use crate::harness::*;
 const SIX_SECONDS: Session = Session { timeout_ms: 6_000, ..NEW };
 
 /// Sends a ping with the xid that every real client uses for pings.
-fn ping(client: &mut Client) {
+pub(crate) fn ping(client: &mut Client) {
     client.raw.send_packet(&[0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 11]);
 }
 
