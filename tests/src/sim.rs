@@ -14,6 +14,7 @@
 //! - [`ledger`]: the workload and the model of the `state` profile;
 //! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
+//! - [`lock_holders`]: lock holders whose passwords change, in the `logins` profile;
 //! - [`outsiders`]: clients that must never get a value, in the `outsider` profile;
 //! - [`overload`]: greedy, slow and quiet clients of small nodes, in the `overload` profile;
 //! - [`quotas`]: writes under quotas, in the `quota` profile;
@@ -58,6 +59,7 @@ pub mod leases;
 pub mod ledger;
 pub mod links;
 pub mod local_watches;
+pub mod lock_holders;
 pub mod members;
 pub mod monotonic_checker;
 pub mod mutant;

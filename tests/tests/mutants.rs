@@ -108,6 +108,15 @@ fn early_expiry_and_revoked_credentials_are_caught() {
     }
 }
 
+/// Regression: no lock holder in the simulator lost its credential during its session.
+#[test]
+fn renewal_that_is_acknowledged_but_not_granted_is_caught() {
+    let Catch { mutant, profile, seeds } =
+        *tests::sim::catches::of("ProvisionalRenewalNotCounted").expect("the mutant is listed");
+    let found = failure(profile, (1, seeds), Some(mutant)).unwrap_or_default();
+    assert!(found.contains("trusted a lock that had moved"), "{found}");
+}
+
 /// Regression: no schedule delayed a granted vote until the same candidate's next election.
 #[test]
 fn candidate_that_counts_votes_of_an_earlier_term_is_caught() {

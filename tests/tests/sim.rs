@@ -109,6 +109,13 @@ fn revoked_credentials_write_nothing_and_acknowledged_grants_hold() {
 }
 
 #[test]
+fn lock_stays_exclusive_while_the_password_of_its_holder_changes() {
+    let summary = run_seeds(Profile::Logins, 3);
+    assert!(summary.requests("holder-lock", "granted") > 2, "{summary}");
+    assert!(summary.requests("holder-renewal", "revoked") > 0, "{summary}");
+}
+
+#[test]
 fn imports_keep_whole_batches_with_their_revisions_under_faults() {
     let summary = run_seeds(Profile::Import, 2);
     assert!(summary.number("import batches") > 20 * summary.seeds(), "{summary}");

@@ -78,6 +78,9 @@ mutants! {
     DeadlinesForgotten,
     /// A keep-alive is acknowledged but does not extend the session's deadline (P42).
     KeepAliveNotCounted,
+    /// A ZooKeeper client without a valid login is told that its session is renewed, but the
+    /// deadline stays (P42).
+    ProvisionalRenewalNotCounted,
     /// A node leaves a read unanswered when it cannot serve it, instead of returning an error
     /// (P38).
     ReadNotRefused,

@@ -188,7 +188,9 @@ impl Deadlines {
         }
         // A session without a lifetime is closing.
         let deadline = self.sessions.get_mut(&session).filter(|it| it.lifetime_us > 0)?;
-        if mutant::is(Mutant::KeepAliveNotCounted) {
+        if mutant::is(Mutant::KeepAliveNotCounted)
+            || is_provisional && mutant::is(Mutant::ProvisionalRenewalNotCounted)
+        {
             return Some(deadline.lifetime_us / 1000);
         }
         self.due_sessions.remove(&(deadline.deadline_us, session));

@@ -40,8 +40,9 @@ struct Args {
     /// terms (messages from earlier terms), degraded (bounds on the service during lasting faults),
     /// outsider (clients without permissions, with crashes and lost disks), sites (partitions
     /// and crashes across three sites, with bounded stale reads), quota (chaos with writers at
-    /// their quotas), overload (chaos on small nodes, with greedy and slow clients), or capacity
-    /// (ten cycles that fill and drain the disks or the memory).
+    /// their quotas), overload (chaos on small nodes, with greedy and slow clients), capacity
+    /// (ten cycles that fill and drain the disks or the memory), or logins (access, with lock
+    /// holders whose passwords change).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

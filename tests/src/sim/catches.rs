@@ -111,6 +111,7 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Heal, "ReplacedWithoutDelay"),
     within(20, Profile::Access, "CredentialNotChecked"),
     within(20, Profile::Access, "DenialNotConfirmed"),
+    within(5, Profile::Logins, "ProvisionalRenewalNotCounted"),
     within(20, Profile::Quota, "ForecastIgnoresUnapplied"),
     within(5, Profile::Quota, "QuotaIgnoresUnapplied"),
     within(5, Profile::Overload, "BlockedResponseForgotten"),

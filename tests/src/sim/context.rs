@@ -16,6 +16,7 @@ use super::import::ImportChecker;
 use super::kv::KvChecker;
 use super::leases::LeaseChecker;
 use super::links::LinkEvent;
+use super::lock_holders::LockGrants;
 use super::network::{ConnId, NetEvent, Network};
 use super::old_terms::OldTerms;
 use super::oracle::{NodeView, Oracle};
@@ -126,6 +127,8 @@ pub struct Context {
     pub watch_checker: WatchChecker,
     /// Records the changes to the znode tree.
     pub znode_checker: ZnodeChecker,
+    /// Records how long the lock holders of the `logins` profile trust their lock.
+    pub lock_grants: LockGrants,
     /// Checks that each leader has a quorum of votes.
     election_checker: ElectionChecker,
     /// Records which nodes must refuse clients without permissions.
@@ -162,6 +165,7 @@ impl Context {
             cluster_time: ClusterTime::new(plan.drift_ppm),
             watch_checker: WatchChecker::new(plan.has_import || plan.capacity.is_some()),
             znode_checker: ZnodeChecker::default(),
+            lock_grants: LockGrants::default(),
             election_checker: ElectionChecker::default(),
             enforcement: Enforcement::default(),
             first_applied: Vec::new(),
@@ -224,6 +228,7 @@ impl Context {
             | PeerMessage::Levels { .. }
             | PeerMessage::StateHash { .. }
             | PeerMessage::Readiness { .. }
+            | PeerMessage::Health(_)
             | PeerMessage::Relay { .. }
             | PeerMessage::Relayed { .. } => {}
         }

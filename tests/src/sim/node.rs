@@ -43,6 +43,7 @@ use super::kv::KvClient;
 use super::leases::LeaseClient;
 use super::links::{HandshakeEvent, LinkEvent, Links, host_of, order_of};
 use super::local_watches::LocalWatchClient;
+use super::lock_holders::LockHolder;
 use super::mutant::Mutant;
 use super::network::{ConnId, Host, NetOutput, Port, Power as NetPower};
 use super::oracle::NodeView;
@@ -198,6 +199,7 @@ struct Process {
     replayer: Option<Replayer>,
     locations: LocationChecker,
     znode_client: Option<ZnodeClient>,
+    lock_holders: Option<[LockHolder; 2]>,
     outsiders: Option<Outsiders>,
     quota_client: Option<QuotaClient>,
     overload: Option<Overload>,
@@ -545,6 +547,7 @@ impl Node {
             locations: LocationChecker::new(self.disk.clone(), self.keyring.is_some()),
             stale_reader: None,
             znode_client: None,
+            lock_holders: None,
             outsiders: None,
             quota_client: None,
             overload: None,

@@ -80,11 +80,14 @@ pub enum Profile {
     /// A client [fills and drains](super::capacity) small disks or a small memory limit, while
     /// members restart and are replaced.
     Capacity,
+    /// Like `Access`, with [lock holders](super::lock_holders) whose passwords change during their
+    /// sessions.
+    Logins,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 21] = [
+    pub const ALL: [(&'static str, Profile); 22] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -106,6 +109,7 @@ impl Profile {
         ("quota", Profile::Quota),
         ("overload", Profile::Overload),
         ("capacity", Profile::Capacity),
+        ("logins", Profile::Logins),
     ];
 
     /// Looks up a profile by name.
@@ -136,6 +140,7 @@ impl Profile {
             | Profile::Mixed
             | Profile::State
             | Profile::Access
+            | Profile::Logins
             | Profile::Import
             | Profile::Quota
             | Profile::Overload
@@ -364,6 +369,8 @@ pub struct Plan {
     pub users_from_us: u64,
     /// Whether the nodes run [clients without permissions](super::outsiders).
     pub has_outsiders: bool,
+    /// Whether the ZooKeeper workload includes [lock holders](super::lock_holders).
+    pub has_lock_holders: bool,
     /// The scenario of the `degraded` profile. With one, the nodes have their default settings.
     pub scenario: Option<Scenario>,
     /// The limit and the data of the `capacity` profile. With them, the nodes have their default
@@ -387,6 +394,9 @@ impl Plan {
         }
         if profile == Profile::Access {
             return Plan { has_users: true, ..Plan::new(Profile::Chaos, seed) };
+        }
+        if profile == Profile::Logins {
+            return Plan::new(Profile::Access, seed).with_lock_holders();
         }
         if profile == Profile::Quota {
             return Plan { has_quotas: true, ..Plan::new(Profile::Chaos, seed) };
@@ -458,6 +468,7 @@ impl Plan {
             has_users: false,
             users_from_us: 0,
             has_outsiders: false,
+            has_lock_holders: false,
             scenario: None,
             capacity: None,
             has_import: false,
@@ -516,6 +527,17 @@ impl Plan {
     fn with_healing(self, seed: u64) -> Plan {
         let healing_plan = Some(HealingPlan::draw(&mut Random::new(seed ^ 0x6865_616c)));
         Plan { healing_plan, nodes: self.nodes.max(3), pinned_ppm: 0, ..self }
+    }
+
+    /// Adds the ZooKeeper workload with lock holders, in place of those that alternate with it.
+    fn with_lock_holders(self) -> Plan {
+        Plan {
+            has_lock_holders: true,
+            has_znode_workload: true,
+            lease_pause_us_max: None,
+            has_local_watch_workload: false,
+            ..self
+        }
     }
 
     /// Adds clients without permissions, and disks that are lost once authentication is enabled.
@@ -726,6 +748,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Mixed
         | Profile::State
         | Profile::Access
+        | Profile::Logins
         | Profile::Import
         | Profile::Heal
         | Profile::Terms

@@ -92,6 +92,7 @@ impl World {
         self.recorder.check(self.ctx.fault_budget.guarantee() == Guarantee::Survival)?;
         self.recorder.check_changes(&self.ctx.watch_checker)?;
         self.ctx.watch_checker.end()?;
+        self.ctx.lock_grants.check()?;
         access::check(self.ctx.watch_checker.keys())?;
         if self.plan.preserves_durable_data() { self.check_disks() } else { Ok(()) }
     }
