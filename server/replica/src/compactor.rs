@@ -328,13 +328,12 @@ fn floor_within(state: &State, changes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
     use engine::Location;
     use protocol::{Lifetime, Operation};
     use raft::NodeId;
     use state::{
-        EntryBuilder, EntrySource, HistoryPart, LoadedValues, MetadataKind, Origin, Progress,
-        SUPPORTED_LEVEL, encode_command, encode_operations, encode_raise,
+        EntrySource, HistoryPart, LoadedValues, MetadataKind, Progress, SUPPORTED_LEVEL,
+        encode_operations, encode_raise,
     };
 
     use super::purge_limiter::{BACKLOG_STEPS_MAX, EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
