@@ -268,7 +268,7 @@ pub fn bytes_of(argument: OsString) -> Bytes {
     Bytes::from(argument.into_vec())
 }
 
-/// Runs a command's future to completion.
+/// Runs a command's future to completion. A failure names the [steps](crate::steps) that took effect.
 ///
 /// The runtime uses the current thread. The kernel sends a child process its parent-death signal
 /// when the thread that spawned it exits, so that thread must live as long as this process.
@@ -276,7 +276,7 @@ pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
-    runtime.block_on(future)
+    runtime.block_on(future).map_err(crate::steps::explain)
 }
 
 /// The failure for a response whose type does not match the request.

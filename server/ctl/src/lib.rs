@@ -34,6 +34,7 @@ pub mod session;
 pub mod shell;
 pub mod signals;
 pub mod status;
+pub mod steps;
 pub mod table;
 pub mod tail;
 pub mod terminal;

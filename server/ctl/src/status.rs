@@ -27,8 +27,9 @@ Show the status of the nodes at --endpoints and of all their peers.
 The lines below the table show each node's version, the cluster's feature level, \
 the history that is retained for `get --revision` and `history`, the highest memory use, \
 and each node that is starting, restoring, behind, leaderless or stopping, \
-or that lacks history, or has full memory, a full disk or missing data files. \
-A warning says when the cluster rejects new data, and why. \
+or that lacks history. \
+Warnings name every reason for which writes are refused, every broken link between two members, \
+and any danger to the quorum, each with its remedy. \
 The exit code is 5 if no node responds.
 
 --ready waits until the cluster commits a test write, which changes no key and needs no \

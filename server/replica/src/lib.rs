@@ -34,6 +34,7 @@ mod freshness;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
 mod handover;
+mod health;
 mod input;
 mod latency;
 mod levels;

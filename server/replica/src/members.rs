@@ -4,16 +4,20 @@
 //! A node joins as a learner. It is promoted to voter automatically once it has caught up, so that
 //! the change does not stall commits.
 
+use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::{ErrorCode, MemberChange, MemberRole, MemberStatus, Members, Response};
 use raft::{
     Link, LogIndex, Membership, Micros, NodeId, ProposeError, Raft, RoleKind, TransferError, Voters,
 };
 use state::mutant::{self, Mutant};
+use state::{Command, MetadataChange, MetadataKey, MetadataKind, State};
+use support::quorum::{Election, Shortfall};
 
 use self::changes::{keep_removed, next_membership, waiting};
 use crate::context::Context;
 use crate::error::ReplicaError;
+use crate::health::broken_since;
 use crate::input::{Answer, MembersRequest, Outbox};
 use crate::membership::{KnownNodes, Member, MemberTable};
 use crate::peers::Peers;
@@ -245,8 +249,7 @@ pub(crate) fn propose_change(
     let Some(next) = next else { return Ok(()) };
     let next = if automatic.is_enabled() { keep_removed(current, next) } else { next };
     if let MemberChange::Remove { node } = change {
-        check_reachable(cx, &next, cx.raft.id())
-            .map_err(|why| protocol::Error::not_done(ErrorCode::BadRequest, why))?;
+        check_reachable(cx, &next, cx.raft.id())?;
         snapshots.check_other_copy(cx, NodeId(node))?;
     }
     cx.raft.propose_membership(next).map(drop).map_err(|error| {
@@ -256,30 +259,62 @@ pub(crate) fn propose_change(
     })
 }
 
-/// Checks that enough voters of the membership `next` are reachable to form a quorum. Otherwise the
-/// change would leave the cluster permanently without a leader. This node and the node `known`
-/// always count as reachable.
+/// Returns the commands that cancel the reservation of `node`, if there is one. They retire the ID,
+/// so that no later reservation reuses it.
+pub(crate) fn cancel_reservation(state: &State, node: u64) -> Vec<Command> {
+    if state.metadata().get(MetadataKind::Reservation, node).is_none() {
+        return Vec::new();
+    }
+    let set = |kind, change| Command::SetMetadata {
+        key: MetadataKey { kind, node },
+        change,
+        by_node: true,
+    };
+    vec![
+        set(MetadataKind::Retired, MetadataChange::Put(Bytes::new())),
+        set(MetadataKind::Reservation, MetadataChange::Delete),
+    ]
+}
+
+/// Returns the role of each member.
+pub(crate) fn roles(membership: &Membership) -> Vec<(NodeId, MemberRole)> {
+    let table = MemberTable::from_membership(membership).unwrap_or_default();
+    membership.members().into_iter().map(|id| (id, role_of(membership, &table, id))).collect()
+}
+
+/// Checks that the voters of the membership `next` could elect a leader. Otherwise the change would
+/// leave the cluster permanently without one. This node and the node `known` always count as up.
 fn check_reachable(
     cx: &Context<'_, impl Disk, impl Outbox>,
     next: &Membership,
     known: NodeId,
-) -> Result<(), String> {
+) -> Result<(), protocol::Error> {
     let Voters { ids, quorums } = &next.voters;
-    let is_in_doubt = |id: &NodeId| cx.raft.peers().any(|peer| peer.id == *id && peer.is_in_doubt);
-    let is_reached = |id: &NodeId| {
-        [cx.raft.id(), known].contains(id) || (cx.peers.link(*id).is_some() && !is_in_doubt(id))
+    let voters: Vec<u64> = ids.iter().map(|id| id.0).collect();
+    let quorum = quorums.election.max(quorums.commit).into();
+    let is_in_doubt = |id| cx.raft.peers().any(|peer| peer.id == id && peer.is_in_doubt);
+    let is_up = |id| {
+        [cx.raft.id(), known].contains(&id) || (cx.peers.link(id).is_some() && !is_in_doubt(id))
     };
-    let missing: Vec<String> =
-        ids.iter().filter(|id| !is_reached(id)).map(ToString::to_string).collect();
-    let reached = ids.len() - missing.len();
-    if reached >= usize::from(quorums.election.max(quorums.commit)) {
-        return Ok(());
-    }
-    Err(format!(
-        "node {} is unreachable or cannot vote yet, and the remaining voters would have no \
-             quorum without it; restart it, let it catch up, or remove it first",
-        missing.join(", ")
-    ))
+    let check = |age_us_min| {
+        let is_broken = |one, other| {
+            let since = broken_since(cx.peers, NodeId(one), NodeId(other));
+            since.is_some_and(|since| cx.now.since(since) >= age_us_min)
+        };
+        Election { voters: &voters, quorum, candidate: None }
+            .check(|id| is_up(NodeId(id)), is_broken)
+    };
+    check(0).map_err(|shortfall| {
+        let remedy = match shortfall {
+            Shortfall::Down(_) => "restart it, let it catch up, or remove it first",
+            Shortfall::Unlinked(_) => "repair the connection first",
+        };
+        // The client retries while a node that has just started may still be connecting.
+        let is_final = check(cx.timing.limit_us(PEER_RESPONSE)).is_err();
+        let code = if is_final { ErrorCode::BadRequest } else { ErrorCode::Unavailable };
+        let why = format!("{shortfall}, and the remaining voters would have no quorum; {remedy}");
+        protocol::Error::not_done(code, why)
+    })
 }
 
 fn role_of(membership: &Membership, table: &MemberTable, id: NodeId) -> MemberRole {

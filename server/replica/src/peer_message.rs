@@ -13,6 +13,7 @@ mod codec;
 mod fields;
 mod forward;
 mod framing;
+mod health;
 mod probe;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ pub use self::framing::{
     BODY_BYTES_MAX, COPIED_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE_AFTER, PEER_VERSION, Parts,
     PeerFrameError, Versions, decode, encode, encode_probe, encode_refusal, keep_alive,
 };
+pub use self::health::Health;
 pub use self::probe::{Probe, Release};
 
 /// One message between two nodes.
@@ -182,6 +184,9 @@ pub enum PeerMessage {
         /// Whether the sender is serving, has memory for new data, and is not about to stop.
         can_lead: bool,
     },
+    /// Reports the sender's conditions and broken links when they change. Sent only to nodes that
+    /// support `HEALTH_LEVEL`.
+    Health(Health),
     /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
     /// sent only to nodes that support feature level `HISTORY_LEVEL`.
     Relay {

@@ -1,4 +1,4 @@
-//! What this node knows about its peers: links, incarnations, client addresses and feature levels.
+//! What this node knows about its peers: links, incarnations, addresses, feature levels and health.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,6 +6,7 @@ use protocol::{LeaderHint, PeerState, PeerStatus};
 use raft::{Link, LogIndex, Membership, Micros, NodeId, Raft, RoleKind};
 
 use crate::membership::{ClusterView, Member, MemberTable};
+use crate::peer_message::Health;
 
 #[derive(Debug)]
 struct Peer {
@@ -28,6 +29,8 @@ pub(crate) struct Peers {
     /// For each peer, the highest feature level (format version) that it supports. The announcement
     /// is valid only for the link stored with it.
     levels: BTreeMap<NodeId, (Link, u16)>,
+    /// For each peer, its last health report, with the link and the time of its arrival.
+    health: BTreeMap<NodeId, (Link, Health, Micros)>,
     /// For each peer, when its newest link was established.
     linked_at: BTreeMap<NodeId, Micros>,
     /// Whether the most recent request for copies of corrupt log entries got an empty response.
@@ -171,6 +174,19 @@ impl Peers {
     pub(crate) fn leader_supporting(&self, raft: &Raft, level: u16) -> Option<(NodeId, Link)> {
         let leader = raft.leader()?;
         Some((leader, self.link_supporting(leader, level)?))
+    }
+
+    /// Records a health report that arrived over `link`.
+    pub(crate) fn set_health(&mut self, peer: NodeId, link: Link, health: Health, now: Micros) {
+        if self.link(peer) == Some(link) {
+            self.health.insert(peer, (link, health, now));
+        }
+    }
+
+    /// The last health report that a peer sent over its current link, and when it arrived.
+    pub(crate) fn health(&self, peer: NodeId) -> Option<(&Health, Micros)> {
+        let (link, health, arrived) = self.health.get(&peer)?;
+        (self.link(peer) == Some(*link)).then_some((health, *arrived))
     }
 
     /// Whether the most recent request for copies of corrupt log entries got an empty response.

@@ -43,6 +43,9 @@ mod ledger;
 /// How long the leader keeps recording the keys of all commands after a write has needed them.
 const TRACKING_US: u64 = 10_000_000;
 
+/// How long a rejection counts as a condition of the cluster.
+const EXCEEDED_FOR_US: u64 = 60_000_000;
+
 /// Counts the usage of quotas on every node, and checks writes against them on the leader.
 #[derive(Default)]
 pub(crate) struct QuotaGuard {
@@ -57,6 +60,8 @@ pub(crate) struct QuotaGuard {
     tracker: Option<Tracker>,
     /// Whether a command has been admitted since the last step.
     has_admitted: bool,
+    /// When this node last rejected a write with the quota error.
+    exceeded_at: Option<Micros>,
 }
 
 struct Tracker {
@@ -107,7 +112,16 @@ impl QuotaGuard {
             return None;
         }
         self.observe_term(cx);
-        self.check(&cx.state.read(), command, cx.raft.last_index(), cx.now).err()
+        let error = self.check(&cx.state.read(), command, cx.raft.last_index(), cx.now).err()?;
+        if error.is_quota_exceeded() {
+            self.exceeded_at = Some(cx.now);
+        }
+        Some(error)
+    }
+
+    /// Whether this node has recently rejected a write with the quota error.
+    pub(crate) fn is_exceeded(&self, now: Micros) -> bool {
+        self.exceeded_at.is_some_and(|at| now.since(at) < EXCEEDED_FOR_US)
     }
 
     /// Records a command that the leader itself proposes before the next step.

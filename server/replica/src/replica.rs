@@ -11,8 +11,9 @@ use engine::{Engine, Event, Recovered};
 use parking_lot::RwLock;
 use protocol::{DiskStatus, NodeStatus, Role, Stat};
 use raft::{LogIndex, Micros, Raft, Ready, RoleKind};
-use state::State;
+use state::{MetadataKind, State};
 use support::availability::Availability;
+use support::condition::{Condition, Conditions};
 use support::latency::latency_stats;
 
 use crate::answers::why_no_leader;
@@ -26,6 +27,7 @@ use crate::error::ReplicaError;
 use crate::expiry::KeyExpiry;
 use crate::forwarder::Forwarder;
 use crate::freshness::Freshness;
+use crate::health::{HealthReporter, cluster_report};
 use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::levels::FeatureLevels;
@@ -49,6 +51,7 @@ use crate::run_writer::RunWriter;
 use crate::scheduler::Scheduler;
 use crate::self_check::SelfCheck;
 use crate::sessions::Deadlines;
+use crate::shortage::disk_condition;
 use crate::shutdown::{Stop, StopRequest};
 use crate::snapshots::SnapshotTransfer;
 use crate::space::{DiskMonitor, refuses_growth};
@@ -142,6 +145,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     // The components for membership and lifecycle.
     promoter: Promoter,
     placement: Placement,
+    health: HealthReporter,
     automatic: AutomaticChanges,
     recovery: Recovery,
     levels: FeatureLevels,
@@ -226,6 +230,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self_check: SelfCheck::new(options.reloads),
             promoter: Promoter::new(&options.raft),
             placement: Placement::default(),
+            health: HealthReporter::default(),
             automatic: AutomaticChanges::new(options.member_policy, history_upto),
             recovery: Recovery::new(record.clone()),
             levels: FeatureLevels::new(tuning.level_max),
@@ -383,6 +388,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 ("history_changes", retained.changes),
             ]
         });
+        let conditions = self.conditions();
         let figures = history
             .chain(feed_figures(&self.state.read(), &self.engine, self.clock.timestamp_ms()))
             .chain(self.compactor.figures(&self.state.read()))
@@ -395,13 +401,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("out_of_space", u64::from(!self.engine.has_space_to_grow()))])
             .chain([("application_keys", application_keys), ("feature_level", level.into())])
             .chain([("feature_level_max", self.levels.supported().into())])
-            .chain([("writes_refused", u64::from(self.refuses_data()))])
+            .chain([("writes_refused", u64::from(conditions.refuse_writes()))])
             .chain(self.self_check.figures())
             .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
         let priorities = self.placement.figures(&self.state.read(), self.now);
         let copies = self.snapshots.figures(&self.raft, &self.state.read());
+        let cluster = cluster_report((&self.raft, &self.peers), &self.state.read(), conditions);
         figures
+            .chain(cluster.to_stats())
             .chain(priorities)
             .chain(copies)
             .chain(latency_stats("disk", &self.engine.status().writes))
@@ -412,6 +420,23 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn refuses_data(&self) -> bool {
         refuses_growth(&self.raft, &self.engine)
             || (self.memory.is_full() && self.raft.role() == RoleKind::Leader)
+    }
+
+    /// Returns the conditions under which this node refuses writes or cannot vote.
+    fn conditions(&self) -> Conditions {
+        let (state, health) = (self.state.read(), self.engine.health());
+        let has_alarm = |kind| state.metadata().of_kind(kind).next().is_some();
+        let conditions = [
+            (Condition::GrowthRefused, self.raft.role() == RoleKind::Leader && self.refuses_data()),
+            (disk_condition(health), !self.engine.has_space_to_grow()),
+            (Condition::OutOfMemory, self.memory.is_full()),
+            (Condition::FilesMissing, health.is_missing_files),
+            (Condition::NoSpaceAlarm, has_alarm(MetadataKind::NoSpaceAlarm)),
+            (Condition::CorruptAlarm, has_alarm(MetadataKind::CorruptAlarm)),
+            (Condition::QuotaExceeded, self.quotas.is_exceeded(self.now)),
+            (Condition::Recovering, self.raft.recovery_id().is_some()),
+        ];
+        conditions.into_iter().filter_map(|(condition, holds)| holds.then_some(condition)).collect()
     }
 
     fn report(&self) -> Report {
@@ -429,6 +454,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             data_bytes: self.state.read().data_bytes(),
             refuses_data: self.refuses_data(),
+            conditions: self.conditions(),
             lock_waiters: self.state.read().lock_waits() as u64,
             unpurged_keys: self.state.read().unpurged(),
             leases: self.state.read().leases_count() as u64,

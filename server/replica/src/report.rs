@@ -3,6 +3,7 @@
 use protocol::{MemberRole, NodeStatus, QuotaStatus, Stat};
 use raft::{Micros, NodeId};
 use support::availability::Availability;
+use support::condition::Conditions;
 use tokio::sync::oneshot;
 
 use crate::membership::Member;
@@ -38,6 +39,8 @@ pub struct Report {
     /// Whether new data is rejected, because this node leads and is out of memory, or because the
     /// disk is full on this node or on a majority.
     pub refuses_data: bool,
+    /// The conditions under which this node refuses writes or cannot vote.
+    pub conditions: Conditions,
     /// The number of queued lock acquires.
     pub lock_waiters: u64,
     /// The number of keys that a large delete has removed, and that are not purged yet.

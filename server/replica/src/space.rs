@@ -29,13 +29,14 @@ use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{Lane, LogIndex, Micros, NodeId, Raft};
 use state::{CAPACITY_LEVEL, Command, Origin, SCALE_LEVEL, encode_command};
+use support::condition::Description;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
 use crate::context::Context;
 use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
-use crate::shortage::{Advice, advice_for};
+use crate::shortage::disk_condition;
 use crate::timing::{CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, PROPOSAL_RETRY_US, RETRY_AFTER_MS};
 
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
@@ -248,7 +249,7 @@ pub(crate) fn space_rejection(
 
 /// Logs that this node's disk has become low on space, has become full, or has enough space again.
 pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
-    let Advice { cause, remedy, .. } = advice_for(health);
+    let Description { cause, remedy, .. } = disk_condition(health).describe();
     match room {
         SpaceLevel::Low => {
             tracing::warn!("{cause}: new data is rejected until space is freed; {remedy}");

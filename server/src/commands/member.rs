@@ -1,14 +1,18 @@
 //! `holdfast member`: lists and changes the cluster membership.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
 use client::{Client, MemberChange, MemberRole, MemberStatus, Members};
-use ctl::connect::{ConnectArgs, block_on};
+use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs, notice};
+use ctl::steps;
 use ctl::timing::POLL_INTERVAL;
+use protocol::{Request, Response};
 use serde_json::{Value, json};
+use support::cluster_report::ClusterReport;
 use tokio::time::{Instant, sleep};
 
 use self::priority::Priorities;
@@ -104,7 +108,7 @@ enum Command {
     Add(AddArgs),
     /// Promote a learner to a voter
     Promote(PromoteArgs),
-    /// Remove a member
+    /// Remove a member, or cancel the reservation of an ID
     Remove(NodeArgs),
     /// Replace a failed member with a new node
     Replace(ReplaceArgs),
@@ -248,7 +252,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             run_change(&connect, output, |client| async move {
                 check_member(&client, node).await?;
                 force.check(&client, node).await?;
-                client.change_members(MemberChange::Promote { node }).await?;
+                change(&client, MemberChange::Promote { node }).await?;
                 let report = wait_until_voter(&client, node).await?;
                 history::wait_until_stored(&client, node).await.map(|()| report)
             })
@@ -257,7 +261,9 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             run_change(&connect, output, |client| async move {
                 // Reject a node that is not a member. The cluster treats its removal as a success,
                 // but on the command line it is probably a typo.
-                check_member(&client, node).await?;
+                if !cancel_reservation(&client, node).await? {
+                    check_member(&client, node).await?;
+                }
                 remove(&client, node).await
             })
         }
@@ -301,27 +307,69 @@ fn run_change<F: Future<Output = Result<Report, Failure>>>(
 }
 
 fn list(args: &ListArgs) -> Result<Exit, Failure> {
-    let (members, priorities) = block_on(collect(&args.connect))?;
+    let (members, stats) = block_on(collect(&args.connect))?;
     let mut output = Output::stdout();
     match args.output.format {
         ListFormat::Plain | ListFormat::Table => {
-            output.write(table::table(&members, &priorities).as_bytes())?
+            output.write(table::table(&members, &stats).as_bytes())?
         }
-        ListFormat::Json => output.json(&table::json(&members, &priorities))?,
+        ListFormat::Json => output.json(&table::json(&members, &stats))?,
     };
     Ok(Exit::Done)
 }
 
 /// Returns the member list as `member list -o json` prints it.
 pub(super) async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
-    let (members, priorities) = collect(connect).await?;
-    Ok(table::json(&members, &priorities))
+    let (members, stats) = collect(connect).await?;
+    Ok(table::json(&members, &stats))
 }
 
-async fn collect(connect: &ConnectArgs) -> Result<(Members, Priorities), Failure> {
+async fn collect(connect: &ConnectArgs) -> Result<(Members, BTreeMap<String, u64>), Failure> {
     let client = connect.cluster()?.client;
     // The member list comes first, because it makes the client find the leader.
-    Ok((client.members().await?, Priorities::read(&client).await?))
+    Ok((client.members().await?, leader_stats(&client).await?))
+}
+
+/// Returns the statistics of the leader, which the client must have found. The first release has
+/// none.
+async fn leader_stats(client: &Client) -> Result<BTreeMap<String, u64>, Failure> {
+    match client.call(Request::Figures).await {
+        Ok(Response::Figures(stats)) => {
+            Ok(stats.into_iter().map(|it| (it.name, it.value)).collect())
+        }
+        Ok(other) => Err(unexpected(&other)),
+        Err(error) if needs_upgrade(&error) => Ok(BTreeMap::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Submits a membership change, which continues if the command fails later.
+async fn change(client: &Client, change: MemberChange) -> Result<(), Failure> {
+    client.change_members(change).await?;
+    let name = match change {
+        MemberChange::Add { node, .. } => format!("addition of node {node}"),
+        MemberChange::Promote { node } => format!("promotion of node {node}"),
+        MemberChange::Remove { node } => format!("removal of node {node}"),
+        MemberChange::Quorum { .. } => "change of the quorum".to_owned(),
+    };
+    steps::record(format!("the leader accepted the {name}"));
+    Ok(())
+}
+
+/// Cancels the reservation that etcd's `MemberAdd` has made for `node`, and returns whether there was
+/// one. The node may have joined meanwhile, so the caller must still remove it.
+async fn cancel_reservation(client: &Client, node: u64) -> Result<bool, Failure> {
+    let mut was_reserved = false;
+    loop {
+        client.members().await?;
+        if ClusterReport::from_stats(&leader_stats(client).await?).members.get(&node) != Some(&None)
+        {
+            return Ok(was_reserved);
+        }
+        change(client, MemberChange::Remove { node }).await?;
+        was_reserved = true;
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn set_priority(
@@ -353,7 +401,7 @@ async fn warn_if_outranked(client: &Client, priorities: &Priorities) {
 
 async fn set_quorum(client: &Client, election: u8, force: ForceArgs) -> Result<Report, Failure> {
     force.check(client, Change::Quorum(election)).await?;
-    client.change_members(MemberChange::Quorum { election }).await?;
+    change(client, MemberChange::Quorum { election }).await?;
     let members = wait(client, |members| !members.changing).await?;
     if let Some(warning) = minority_commit_warning(&members) {
         notice(&warning);
@@ -366,7 +414,7 @@ async fn set_quorum(client: &Client, election: u8, force: ForceArgs) -> Result<R
 }
 
 async fn add(client: &Client, node: u64, votes: bool) -> Result<Report, Failure> {
-    client.change_members(MemberChange::Add { node, votes }).await?;
+    change(client, MemberChange::Add { node, votes }).await?;
     if votes {
         return wait_until_voter(client, node).await;
     }
@@ -397,7 +445,7 @@ async fn wait_until_voter(client: &Client, node: u64) -> Result<Report, Failure>
 }
 
 async fn remove(client: &Client, node: u64) -> Result<Report, Failure> {
-    client.change_members(MemberChange::Remove { node }).await?;
+    change(client, MemberChange::Remove { node }).await?;
     wait(client, |members| member(members, node).is_none() && !members.changing).await?;
     Ok(Report {
         plain: format!("removed node {node}"),
@@ -447,7 +495,7 @@ async fn replace(
         }
         remove(client, old).await?;
         if is_voter(role) {
-            client.change_members(MemberChange::Promote { node: new }).await?;
+            change(client, MemberChange::Promote { node: new }).await?;
             wait_until_voter(client, new).await?;
         }
         return Ok(Report {
@@ -526,6 +574,7 @@ async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Resul
     let (begun, mut target) = (Instant::now(), node);
     loop {
         let wanted = client.transfer(target).await?;
+        steps::record(format!("a leadership transfer to node {wanted} began"));
         target = Some(wanted);
         let requested_at = Instant::now();
         let members = wait(client, |members| {

@@ -49,5 +49,8 @@ pub const RETENTION_SNAPSHOT_LEVEL: u16 = 11;
 /// A leader that supports this feature level limits the renewals of a client that has yet to log in.
 pub const RENEWAL_LEVEL: u16 = 11;
 
+/// A node that supports this feature level exchanges its conditions and broken links with its peers.
+pub const HEALTH_LEVEL: u16 = 11;
+
 /// The highest feature level that this release supports.
 pub const SUPPORTED_LEVEL: u16 = RETENTION_SNAPSHOT_LEVEL;

@@ -11,6 +11,7 @@ use protocol::{
 use serde_json::{Map, Value, json};
 
 use crate::availability::Availability;
+use crate::cluster_report::{ClusterReport, member_role_name};
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
@@ -151,6 +152,12 @@ pub fn node_json(
     }
     if let Some(availability) = availability_of(counters) {
         object[Availability::STAT] = Value::from(availability.name());
+    }
+    if let Ok(status) = status {
+        let report = ClusterReport::of_node(status, counters);
+        object["member_role"] =
+            report.members.get(&status.node).copied().map(member_role_name).into();
+        object["warnings"] = report.warnings_json();
     }
     object["address"] = Value::from(address);
     object["lag"] = Value::Null;

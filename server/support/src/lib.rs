@@ -5,8 +5,10 @@ pub mod address;
 pub mod availability;
 pub mod certificates;
 pub mod clock;
+pub mod cluster_report;
 #[doc(hidden)]
 mod compat;
+pub mod condition;
 #[cfg(feature = "simulated")]
 pub mod corpus;
 pub mod http_connections;
@@ -15,6 +17,7 @@ pub mod keys;
 pub mod latency;
 pub mod password;
 pub mod process;
+pub mod quorum;
 pub mod random;
 pub mod rate_limiter;
 pub mod readiness_probe;

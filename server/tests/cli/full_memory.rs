@@ -17,9 +17,12 @@ fn status_says_why_writes_are_refused_and_locks_still_work() {
         let mut append = node.client(&["append", &prefix, "--lines", "--ttl", "1h"]);
         run_with_input(&mut append, &b"x\n".repeat(5_000)).stderr.contains("resource_exhausted")
     });
-    let refusal = "refuses writes that add data, because the memory of its leader, node 1, is full";
+    let refusal = "warning: the cluster refuses writes that add data";
     let status = node.text(&["status"]);
-    assert!(status.contains(refusal) && status.contains("of the 128 MiB that"), "{status}");
+    assert!(
+        status.contains(refusal) && status.contains("on node 1, the memory for keys"),
+        "{status}"
+    );
     let json = node.run(&words("status -o json")).json();
     assert!(json[0]["out_of_memory"] == 1 && json[0]["writes_refused"] == 1, "{json}");
     node.run(&words("status --ready --timeout 500ms")).expect(5, &["out of memory"]);

@@ -132,6 +132,7 @@ impl Counters {
             | PeerMessage::Levels { .. }
             | PeerMessage::StateHash { .. }
             | PeerMessage::Readiness { .. }
+            | PeerMessage::Health(_)
             | PeerMessage::Relayed { .. } => {}
         }
     }

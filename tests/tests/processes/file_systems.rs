@@ -232,7 +232,7 @@ fn status_warns_of_a_full_disk() {
             }
             let json: serde_json::Value = serde_json::from_str(&status("json")).unwrap();
             json[0]["out_of_space"] == 1
-                && status("table").contains("\nwarning: the disk of node 1 is full")
+                && status("table").contains("\nwarning: on node 1, the disk is full")
         })
         .await;
     });
@@ -252,7 +252,7 @@ fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() {
         wait_for_log(&cluster, "this node acknowledges no writes");
         // Regression: `status` showed a healthy node.
         let table = status("table").unwrap();
-        assert!(table.contains("\nwarning: data files of node 1 were deleted"), "{table}");
+        assert!(table.contains("\nwarning: on node 1, data files were deleted"), "{table}");
         let json: serde_json::Value = serde_json::from_str(&status("json").unwrap()).unwrap();
         assert_eq!(json[0]["files_missing"], 1);
         assert!(cluster.page(1, "/readyz?exclude=disk").unwrap().contains("deleted, moved or"));

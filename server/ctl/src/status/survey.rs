@@ -1,9 +1,11 @@
 //! Discovers the nodes of a cluster and collects their status.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Client, Error};
 use protocol::{ErrorCode, NodeStatus, PeerState, PeerStatus, Role};
+use support::cluster_report::ClusterReport;
 use tokio::task::JoinSet;
 
 /// The result of querying one node: its status, or the reason why it did not respond.
@@ -74,6 +76,15 @@ pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
     let mut nodes = assemble(probes);
     fetch_stats(client, &mut nodes).await;
     nodes
+}
+
+/// Combines the reports of the nodes. The members are those of the node with the newest log.
+pub(super) fn cluster_report(nodes: &[Node]) -> ClusterReport {
+    let mut answers: Vec<_> =
+        nodes.iter().filter_map(|node| Some((node.status.as_ref().ok()?, &node.figures))).collect();
+    answers.sort_by_key(|(status, _)| Reverse(status.commit_index));
+    let reports = answers.into_iter().map(|(status, stats)| ClusterReport::of_node(status, stats));
+    reports.fold(ClusterReport::default(), ClusterReport::merged)
 }
 
 async fn fetch_stats(client: &Client, nodes: &mut [Node]) {
@@ -149,21 +160,23 @@ fn leader_view_of(id: Option<u64>, leader: Option<&NodeStatus>) -> Option<PeerSt
     leader?.peers.iter().find(|peer| Some(peer.node) == id).cloned()
 }
 
-/// Creates placeholder entries for the leader's peers that are missing from `nodes`. These members
-/// could not be queried, because their client address is unknown.
+/// Creates placeholder entries for the members that are missing from `nodes`. They could not be
+/// queried, because their client address is unknown. Without a leader, any node names the members.
 fn members_without_address(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<Node> {
-    let known: BTreeSet<u64> = nodes.iter().filter_map(|node| node.id).collect();
-    let peers = leader.into_iter().flat_map(|leader| &leader.peers);
-    peers
-        .filter(|peer| !known.contains(&peer.node))
+    let mut known: BTreeSet<u64> = nodes.iter().filter_map(|node| node.id).collect();
+    let others = nodes.iter().filter_map(|node| node.status.as_ref().ok());
+    let reporters = leader.into_iter().chain(others.filter(|_| leader.is_none()));
+    reporters
+        .flat_map(|status| &status.peers)
+        .filter(|peer| known.insert(peer.node))
         .map(|peer| Node {
             id: Some(peer.node),
             address: String::new(),
-            status: Err("the leader has had no contact with this node since the leader started"
+            status: Err("no node that has answered has had contact with it since starting"
                 .to_owned()
                 .into()),
             figures: BTreeMap::new(),
-            seen: Some(peer.clone()),
+            seen: leader.map(|_| peer.clone()),
         })
         .collect()
 }
@@ -226,8 +239,8 @@ pub(crate) mod tests {
     /// three entries and has two addresses, and node 3 is down.
     pub(in super::super) fn probes() -> Vec<Probe> {
         let down = PeerStatus { connected: false, ..peer(3, "c:1", 9) };
-        let leader = status(1, Role::Leader, vec![peer(2, "b:1", 3), down]);
-        let follower = status(2, Role::Follower, vec![peer(1, "a:1", 0), peer(3, "c:1", 0)]);
+        let leader = status(1, Role::Leader, vec![peer(2, "b:1", 3), down.clone()]);
+        let follower = status(2, Role::Follower, vec![peer(1, "a:1", 0), down]);
         vec![
             ("c:1".to_owned(), Err("c:1 refused".to_owned().into())),
             ("a:1".to_owned(), Ok(leader)),
@@ -271,6 +284,31 @@ pub(crate) mod tests {
         let nodes = assemble(vec![("a:1".to_owned(), Ok(leader))]);
         assert_eq!(nodes[1].id, Some(3));
         assert!(nodes[1].status.is_err());
+    }
+
+    /// Regression: after a restart without a quorum, the only running node was listed alone.
+    #[test]
+    fn members_are_shown_without_a_leader() {
+        let silent = |node| PeerStatus { connected: false, ..peer(node, "", 0) };
+        let alone = status(2, Role::Candidate, vec![silent(1), silent(3)]);
+        let nodes = assemble(vec![("b:1".to_owned(), Ok(alone))]);
+        assert!(nodes.iter().map(|node| node.id).eq([1, 2, 3].map(Some)));
+    }
+
+    /// Regression: only the leader's links were shown. These nodes send no report of their own.
+    #[test]
+    fn broken_link_between_followers_of_an_earlier_release_is_reported() {
+        let cut = |node, addr| PeerStatus { connected: false, ..peer(node, addr, 0) };
+        let statuses = [
+            ("a:1", status(1, Role::Leader, vec![peer(2, "b:1", 0), peer(3, "c:1", 0)])),
+            ("b:1", status(2, Role::Follower, vec![peer(1, "a:1", 0), cut(3, "c:1")])),
+            ("c:1", status(3, Role::Follower, vec![peer(1, "a:1", 0), cut(2, "b:1")])),
+        ];
+        let nodes = assemble(statuses.map(|(at, status)| (at.to_owned(), Ok(status))).into());
+        let warnings = cluster_report(&nodes).warnings();
+        assert!(
+            warnings.iter().map(|it| (it.name, &it.nodes[..])).eq([("broken_link", &[2, 3][..])])
+        );
     }
 
     #[test]

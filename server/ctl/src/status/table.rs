@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use protocol::{NodeStatus, Role};
+use protocol::NodeStatus;
 use support::availability::Availability;
+use support::cluster_report::{ClusterReport, member_role_name};
 use support::json::{availability_of, memory_use, role_name};
+use support::quorum::name_nodes;
 
-use super::survey::Node;
+use super::survey::{Node, cluster_report};
 use crate::table::Table;
 
 const COLUMNS: [&str; 11] = [
@@ -28,8 +30,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
     if let Some(memory) = fullest.and_then(memory) {
         text.extend(["\n", &memory]);
     }
-    if let Some(refusal) = nodes.iter().find_map(refusal) {
-        text.extend(["\n", &refusal]);
+    let report = cluster_report(nodes);
+    for line in roles(&report).into_iter().chain(report.warning_lines()) {
+        text.extend(["\n", &line]);
     }
     if nodes.iter().any(has_old_import_marker) {
         text.push_str(
@@ -42,14 +45,7 @@ pub(super) fn table(nodes: &[Node]) -> String {
         if let Some((id, state)) = node.id.zip(state) {
             text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
         }
-        let warnings = [
-            missing_history(node),
-            missing_files(node),
-            full_disk(node),
-            full_memory(node),
-            plaintext(node, nodes),
-        ];
-        for warning in warnings.into_iter().flatten() {
+        for warning in [missing_history(node), plaintext(node, nodes)].into_iter().flatten() {
             text.extend(["\n", &warning]);
         }
         if let Err(failure) = &node.status {
@@ -101,54 +97,15 @@ fn compaction_advice(nodes: &[Node]) -> Option<String> {
     ))
 }
 
-/// Warns of a node whose data files are missing. Such a node may still count as serving.
-fn missing_files(node: &Node) -> Option<String> {
-    let id = node.id.filter(|_| node.figures.get("files_missing") == Some(&1))?;
-    Some(format!(
-        "warning: data files of node {id} were deleted, moved or replaced, so it acknowledges no \
-         writes; read its log before you stop it"
-    ))
-}
-
-/// Warns of a node that has no space for new data. Such a node still counts as serving.
-fn full_disk(node: &Node) -> Option<String> {
-    let id = node.id.filter(|_| node.figures.get("out_of_space") == Some(&1))?;
-    Some(format!(
-        "warning: the disk of node {id} is full, or the node has reached --space-max or another \
-         limit; read its log, and free space or delete keys"
-    ))
-}
-
-/// Warns of a node whose keys have reached its memory limit. Such a node still counts as serving.
-fn full_memory(node: &Node) -> Option<String> {
-    let id = node.id.filter(|_| node.figures.get("out_of_memory") == Some(&1))?;
-    let figure = |name: &str| node.figures.get(name).copied().unwrap_or(0);
-    Some(format!(
-        "warning: the memory of node {id} is full: keys, sessions and locks use {} of the {} that \
-         they may use; delete keys, or raise --memory-max or the memory limit",
-        size(figure("memory_keys_bytes").saturating_add(figure("memory_sessions_bytes"))),
-        size(figure("state_bytes_max")),
-    ))
-}
-
-/// Says why the cluster rejects new data, if `node` is a leader that does so.
-fn refusal(node: &Node) -> Option<String> {
-    let is_set = |name: &str| node.figures.get(name) == Some(&1);
-    let status = node.status.as_ref().ok().filter(|it| it.role == Role::Leader)?;
-    let id = status.node;
-    let cause = if !is_set("writes_refused") || is_set("files_missing") {
-        return None;
-    } else if is_set("out_of_space") {
-        format!("the disk of its leader, node {id}, is full")
-    } else if is_set("out_of_memory") {
-        format!("the memory of its leader, node {id}, is full")
-    } else {
-        "a majority of its nodes has no disk space".to_owned()
-    };
-    Some(format!(
-        "warning: the cluster refuses writes that add data, because {cause}; reads, deletes, \
-         locks and overwrites that are no larger still work"
-    ))
+/// Lists the members by role, unless all of them are voters.
+fn roles(report: &ClusterReport) -> Option<String> {
+    let mut ids: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for (id, role) in &report.members {
+        ids.entry(member_role_name(*role)).or_default().push(*id);
+    }
+    let groups: Vec<_> =
+        ids.iter().rev().map(|(role, ids)| format!("{role} ({})", name_nodes(ids))).collect();
+    (groups.len() > 1).then(|| format!("members: {}", groups.join(", ")))
 }
 
 /// Warns of a node that stores in plaintext the data that another node encrypts.
@@ -163,14 +120,11 @@ fn plaintext(node: &Node, nodes: &[Node]) -> Option<String> {
 /// Lists the nodes by version, and states the cluster's feature level if a node reports it.
 /// Releases before 0.1.4 do not.
 fn versions(nodes: &[Node]) -> Option<String> {
-    let mut ids: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut ids: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for status in nodes.iter().filter_map(|node| node.status.as_ref().ok()) {
-        ids.entry(&status.version).or_default().push(status.node.to_string());
+        ids.entry(&status.version).or_default().push(status.node);
     }
-    let groups = ids.iter().map(|(version, ids)| {
-        let noun = if ids.len() == 1 { "node" } else { "nodes" };
-        format!("{version} ({noun} {})", ids.join(", "))
-    });
+    let groups = ids.iter().map(|(version, ids)| format!("{version} ({})", name_nodes(ids)));
     let groups = groups.reduce(|list, group| format!("{list}, {group}"))?;
     // The level only rises, so the highest report is the most recent.
     let highest = |name: &str| nodes.iter().filter_map(|node| node.figures.get(name)).max();

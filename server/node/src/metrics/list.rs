@@ -3,6 +3,7 @@
 use protocol::{QuotaStatus, Role};
 use replica::{Availability, Counters, Report};
 use service::{budget::Pool, counters::LatencyClass};
+use support::condition::Condition;
 use support::json::{memory_use, role_name};
 
 use super::Snapshot;
@@ -213,6 +214,15 @@ pub(crate) const METRICS: &[Metric] = &[
         },
     },
     Metric {
+        name: "holdfast_jwt_unknown_key_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "JWTs that were rejected because no key in `--jwt-keys` has their key ID and algorithm",
+        read: |snapshot| {
+            samples(&snapshot.node.jwt_keys, |keys| Sample::from(keys.verifier.unknown_keys()))
+        },
+    },
+    Metric {
         name: "holdfast_jwt_keys_reload_failed",
         kind: Kind::Gauge,
         labels: &[],
@@ -276,8 +286,20 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_writes_refused",
         kind: Kind::Gauge,
         labels: &[],
-        help: "1 if writes that add data are rejected, because the disk is full on this node or on a majority of nodes or because this node leads and is out of memory; otherwise 0",
-        read: |snapshot| from_report(snapshot, |report| u64::from(report.refuses_data)),
+        help: "1 if writes that add data are rejected, otherwise 0. `holdfast_condition` names the cause: a full disk, a leader's full memory, missing data files or an etcd alarm",
+        read: |snapshot| from_report(snapshot, |it| u64::from(it.conditions.refuse_writes())),
+    },
+    Metric {
+        name: "holdfast_condition",
+        kind: Kind::Gauge,
+        labels: &["condition"],
+        help: "1 for each condition under which this node refuses writes or cannot vote, otherwise 0. `holdfast status` shows the remedy",
+        read: |snapshot| {
+            let Some(report) = &snapshot.report else { return Vec::new() };
+            samples(Condition::ALL, |it| {
+                Sample::labelled([&it.describe().name], u64::from(report.conditions.contains(it)))
+            })
+        },
     },
     Metric {
         name: "holdfast_memory_bytes",

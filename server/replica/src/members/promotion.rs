@@ -85,7 +85,7 @@ impl Promoter {
         // would stop all commits. This can happen when the current commit quorum is smaller than a
         // majority.
         if let Err(why) = check_reachable(cx, &next, node) {
-            tracing::debug!(%node, why, "promotion postponed");
+            tracing::debug!(%node, %why, "promotion postponed");
             self.catching_up = None;
             return;
         }

@@ -57,6 +57,7 @@ pub(super) enum FrameKind {
     DiscardPermit = 49,
     FeedPull = 50,
     FeedRun = 51,
+    Health = 52,
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm per message")]
@@ -183,6 +184,10 @@ pub(super) fn encode_body(
         PeerMessage::Readiness { can_lead } => {
             body.push(u8::from(*can_lead));
             FrameKind::Readiness
+        }
+        PeerMessage::Health(health) => {
+            health.encode_into(body);
+            FrameKind::Health
         }
         PeerMessage::Relay { id, relay } => {
             put_u64(body, *id);
@@ -408,6 +413,9 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     }
     if is(FrameKind::Readiness) {
         return Ok(PeerMessage::Readiness { can_lead: reader.bool(WHAT)? });
+    }
+    if is(FrameKind::Health) {
+        return super::Health::decode(reader).map(PeerMessage::Health);
     }
     if is(FrameKind::Relayed) {
         let id = reader.u64(WHAT)?;

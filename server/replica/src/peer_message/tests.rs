@@ -109,6 +109,10 @@ fn samples() -> Vec<PeerMessage> {
             PeerMessage::Entries { id: 9, batches: Vec::new() },
             PeerMessage::Levels { state: 1, supported: 2 },
             PeerMessage::Readiness { can_lead: true },
+            PeerMessage::Health(super::Health {
+                unreachable: vec![NodeId(3)],
+                ..Default::default()
+            }),
             PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
         ])
         .chain(later_samples().map(|(message, _)| message))

@@ -19,6 +19,7 @@ use protocol::{Error, ErrorCode};
 use raft::{LogIndex, RoleKind, Term};
 use state::mutant::{self, Mutant};
 use state::{Amount, CommandRef, Growth, KeyClass, KeyGrowth, QuotaCharge, State, open_command};
+use support::condition::Description;
 use support::readiness_probe;
 
 use super::ledger::{Fit, Ledger, UNPROPOSED, Usage};
@@ -26,7 +27,7 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::{MemoryBudget, size};
 use crate::peer_message::SpaceNeed;
-use crate::shortage::{Advice, advice_for};
+use crate::shortage::{disk_condition, resource_name};
 use crate::space::refuses_growth;
 use crate::timing::RETRY_AFTER_MS;
 
@@ -268,7 +269,8 @@ fn describe_disk_shortage(cx: &Context<'_, impl Disk, impl Outbox>) -> String {
     let checkpoints: u64 = cx.engine.checkpoints().iter().map(|info| info.body_bytes).sum();
     let bytes =
         status.slots as u64 * cx.engine.meta().slot_bytes + checkpoints + status.spare_bytes;
-    let Advice { resource, cause, remedy } = advice_for(cx.engine.health());
+    let Description { cause, remedy, .. } = disk_condition(cx.engine.health()).describe();
+    let resource = resource_name(cx.engine.health());
     format!(
         "no {resource} for new data on the leader: {cause}, and its {} log files and its \
          checkpoints use {}; {remedy}",

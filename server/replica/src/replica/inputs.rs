@@ -226,6 +226,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             &self.automatic,
             &self.snapshots,
         );
+        if let MembersRequest::Change(MemberChange::Remove { node }) = request
+            && !matches!(answer, Answer::Error(_))
+        {
+            let commands = members::cancel_reservation(&self.state.read(), node);
+            for command in commands {
+                self.push_own(&command);
+            }
+        }
         self.out.answer(reply_to, answer);
     }
 
@@ -315,6 +323,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::Readiness { can_lead } => {
                 self.placement.handle_readiness(from, can_lead, self.now);
             }
+            PeerMessage::Health(health) => self.peers.set_health(from, link, health, self.now),
             PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
             PeerMessage::Relayed { id, relayed } if Forwarder::is_stop(id, &relayed) => {
                 self.forwarder.handle_stop(&mut context!(self), from, link);

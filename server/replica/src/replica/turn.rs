@@ -168,6 +168,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.promoter.tick(&mut context!(self));
         let can_lead = self.can_lead();
         self.placement.tick(&mut context!(self), can_lead);
+        let conditions = self.conditions();
+        self.health.tick(&mut context!(self), conditions);
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
         if let Some(announcement) = self.compactor.tick(&mut context!(self), timestamp_ms) {
@@ -201,7 +203,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Adds a command that the leader itself issues to the entry being built.
-    fn push_own(&mut self, command: &Command) {
+    pub(super) fn push_own(&mut self, command: &Command) {
         self.quotas.observe_own(command);
         self.proposer.push_own(&self.clock, command);
     }

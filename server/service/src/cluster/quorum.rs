@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use support::quorum::{Election, Shortfall, majority};
+
 use super::Member;
 
 /// The reason why a membership change is unsafe.
@@ -30,11 +32,11 @@ pub(super) fn check_add(
     if voters.len() == 1 {
         return Ok(());
     }
-    let needed = majority(voters.len() + 1);
-    if !is_learner && started(&voters) < needed {
-        return Err(Risk::NotStarted);
+    let quorum = majority(voters.len() + 1);
+    if !is_learner {
+        check(&voters, quorum, has_started).or(Err(Risk::NotStarted))?;
     }
-    if connected(&voters, stable) < needed { Err(Risk::NotConnected) } else { Ok(()) }
+    check(&voters, quorum, |voter| voter.connected_for >= Some(stable)).or(Err(Risk::NotConnected))
 }
 
 /// Checks that the voters other than `removed` have a majority among themselves.
@@ -48,25 +50,28 @@ pub(super) fn check_remove(
     }
     let stays = |member: &&Member| !member.is_learner && member.id != removed.id;
     let voters: Vec<&Member> = members.iter().filter(stays).collect();
-    let needed = majority(voters.len());
-    if started(&voters) < needed {
-        return Err(Risk::NotStarted);
-    }
+    let quorum = majority(voters.len());
+    check(&voters, quorum, has_started).or(Err(Risk::NotStarted))?;
     // Removing a voter that is down never weakens the quorum.
-    let is_safe = removed.connected_for.is_none() || connected(&voters, stable) >= needed;
-    if is_safe { Ok(()) } else { Err(Risk::NotConnected) }
+    if removed.connected_for.is_none() {
+        return Ok(());
+    }
+    check(&voters, quorum, |voter| voter.connected_for >= Some(stable)).or(Err(Risk::NotConnected))
 }
 
-fn majority(voters: usize) -> usize {
-    voters / 2 + 1
+/// Runs the quorum check with etcd's meaning of "up". The leader checks the links.
+fn check(
+    voters: &[&Member],
+    quorum: usize,
+    is_up: impl Fn(&Member) -> bool,
+) -> Result<(), Shortfall> {
+    let ids: Vec<u64> = voters.iter().map(|voter| voter.id).collect();
+    let is_up = |id| voters.iter().any(|voter| voter.id == id && is_up(voter));
+    Election { voters: &ids, quorum, candidate: None }.check(is_up, |_, _| false)
 }
 
-fn started(voters: &[&Member]) -> usize {
-    voters.iter().filter(|voter| voter.role.is_some()).count()
-}
-
-fn connected(voters: &[&Member], stable: Duration) -> usize {
-    voters.iter().filter(|voter| voter.connected_for >= Some(stable)).count()
+fn has_started(voter: &Member) -> bool {
+    voter.role.is_some()
 }
 
 #[cfg(test)]

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use client::{Client, MemberRole, Members};
-use ctl::connect::{ConnectArgs, unexpected};
+use ctl::connect::ConnectArgs;
 use ctl::outcome::Failure;
-use protocol::{BulkRequest, Request, Response, Stat};
+use protocol::BulkRequest;
+
+use super::leader_stats;
 
 /// The leader priorities, as the leader reports them.
 #[derive(Debug, Default)]
@@ -18,22 +20,16 @@ pub(super) struct Priorities {
 impl Priorities {
     /// Asks the leader. A release without priorities reports none.
     pub(super) async fn read(client: &Client) -> Result<Priorities, Failure> {
-        match client.call(Request::Figures).await {
-            Ok(Response::Figures(figures)) => Ok(Priorities::from_figures(&figures)),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) if ctl::connect::needs_upgrade(&error) => Ok(Priorities::default()),
-            Err(error) => Err(error.into()),
-        }
+        Ok(Priorities::from_stats(&leader_stats(client).await?))
     }
 
-    fn from_figures(figures: &[Stat]) -> Priorities {
-        let priority = |Stat { name, value }: &Stat| {
+    pub(super) fn from_stats(stats: &BTreeMap<String, u64>) -> Priorities {
+        let priority = |(name, value): (&String, &u64)| {
             Some((name.strip_prefix("priority_")?.parse().ok()?, u32::try_from(*value).ok()?))
         };
-        let backoff = figures.iter().find(|it| it.name == "priority_backoff_ms");
         Priorities {
-            by_node: figures.iter().filter_map(priority).collect(),
-            backoff_ms: backoff.map_or(0, |it| it.value),
+            by_node: stats.iter().filter_map(priority).collect(),
+            backoff_ms: stats.get("priority_backoff_ms").copied().unwrap_or(0),
         }
     }
 
@@ -53,5 +49,6 @@ impl Priorities {
 pub(super) async fn set(connect: &ConnectArgs, node: u64, priority: u32) -> Result<(), Failure> {
     let mut client = connect.target()?.bulk_client(connect.timeout);
     client.call_all(&[BulkRequest::SetPriority { node, priority }]).await?;
+    ctl::steps::record(format!("node {node} got priority {priority}"));
     Ok(())
 }

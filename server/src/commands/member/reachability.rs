@@ -8,10 +8,13 @@
 use client::{Client, MemberRole, MemberStatus, Members};
 use ctl::outcome::Failure;
 use ctl::output::notice;
+use ctl::timing::POLL_INTERVAL;
 use raft::{Quorums, VOTERS_MAX};
-use tokio::time::Instant;
+use support::cluster_report::ClusterReport;
+use support::quorum::Election;
+use tokio::time::{Instant, sleep};
 
-use super::{CONNECT_GRACE, member, wait};
+use super::{CONNECT_GRACE, leader_stats, member};
 
 /// The `--force` flag that skips the reachability check.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -50,15 +53,16 @@ impl ForceArgs {
             return Ok(());
         }
         let begun = Instant::now();
-        let is_decided = |members: &Members| {
-            shortfall(members, change).is_none() || begun.elapsed() > CONNECT_GRACE
-        };
-        match shortfall(&wait(client, is_decided).await?, change) {
-            None => Ok(()),
-            Some(message) => Err(Failure::failed(message).hint(
-                "bring the missing voters back first (`holdfast member list` shows them), or add --force",
-            )),
+        while let Some(message) = current_shortfall(client, change).await? {
+            if begun.elapsed() > CONNECT_GRACE {
+                return Err(Failure::failed(message).hint(
+                    "bring the missing voters or links back first (`holdfast member list` shows \
+                     them), or add --force",
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 }
 
@@ -70,7 +74,7 @@ impl ForcePromotionArgs {
         if !self.force {
             return ForceArgs { force: false }.check(client, change).await;
         }
-        if shortfall(&client.members().await?, change).is_some() {
+        if current_shortfall(client, change).await?.is_some() {
             notice(&format!(
                 "warning: too few voters are reachable, so the leader postpones the promotion of \
                  node {node}; this command waits until enough voters are reachable"
@@ -80,10 +84,15 @@ impl ForcePromotionArgs {
     }
 }
 
+async fn current_shortfall(client: &Client, change: Change) -> Result<Option<String>, Failure> {
+    let members = client.members().await?;
+    Ok(shortfall(&members, &ClusterReport::from_stats(&leader_stats(client).await?), change))
+}
+
 /// Checks whether enough voters would be reachable after `change`. If too few would be, returns an
 /// error message that names the unreachable voters. Returns `None` otherwise, and also if the
 /// change is invalid or has no effect; the leader rejects invalid changes itself.
-fn shortfall(members: &Members, change: Change) -> Option<String> {
+fn shortfall(members: &Members, links: &ClusterReport, change: Change) -> Option<String> {
     let voters: Vec<&MemberStatus> =
         members.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     let current = Quorums { election: members.election_quorum, commit: members.commit_quorum };
@@ -102,21 +111,27 @@ fn shortfall(members: &Members, change: Change) -> Option<String> {
         }
         Change::Transfer(_) => (voters.len(), current, "cannot transfer leadership".to_owned()),
     };
-    // Do not count the target of a leadership transfer as missing. The leader itself waits for that
-    // node, as it does for a new voter.
-    let is_awaited = |node| matches!(change, Change::Transfer(Some(target)) if target == node);
-    let missing: Vec<String> = voters
-        .iter()
-        .filter(|voter| (!voter.peer.connected || voter.in_doubt) && !is_awaited(voter.peer.node))
-        .map(|voter| voter.peer.node.to_string())
-        .collect();
-    let needed = usize::from(quorums.election.max(quorums.commit));
-    (count - missing.len() < needed).then(|| {
-        format!(
-            "{action}: electing a leader would need {needed} of {count} voters, but node {} is unreachable or cannot vote yet",
-            missing.join(", ")
-        )
-    })
+    // The leader itself waits for a new voter, and for the target of a leadership transfer.
+    let mut ids: Vec<u64> = voters.iter().map(|voter| voter.peer.node).collect();
+    let (awaited, candidate) = match change {
+        Change::Quorum(_) => (None, None),
+        Change::Vote(node) => {
+            ids.push(node);
+            (Some(node), None)
+        }
+        Change::Transfer(target) => (target, target.filter(|node| ids.contains(node))),
+    };
+    let is_up = |node| {
+        awaited == Some(node)
+            || member(members, node).is_some_and(|it| it.peer.connected && !it.in_doubt)
+    };
+    // The links to a node that has yet to connect to the leader do not count as broken.
+    let is_connected = |node| member(members, node).is_some_and(|it| it.peer.connected);
+    let is_broken =
+        |one, other| is_connected(one) && is_connected(other) && links.is_broken(one, other);
+    let quorum = usize::from(quorums.election.max(quorums.commit));
+    let found = Election { voters: &ids, quorum, candidate }.check(is_up, is_broken).err()?;
+    Some(format!("{action}: electing a leader would need {quorum} of {count} voters, but {found}"))
 }
 
 /// Returns the election and commit quorums that `member quorum` would set. Returns `None` if
@@ -195,7 +210,8 @@ mod tests {
             (3, 2, 3, Change::Transfer(Some(2)), true),
             (3, 2, 3, Change::Transfer(Some(3)), false),
         ] {
-            let found = shortfall(&cluster(voters, up, election), change);
+            let found =
+                shortfall(&cluster(voters, up, election), &ClusterReport::default(), change);
             assert_eq!(found.is_some(), is_rejected, "{up} of {voters}, {change:?}: {found:?}");
         }
     }
@@ -204,7 +220,18 @@ mod tests {
     fn recovering_voter_does_not_count_as_reachable() {
         let mut members = cluster(3, 3, 0);
         members.members[1].in_doubt = true;
-        assert!(shortfall(&members, Change::Quorum(3)).unwrap().contains("node 2"));
+        let found = shortfall(&members, &ClusterReport::default(), Change::Quorum(3));
+        assert!(found.unwrap().contains("node 2"));
+    }
+
+    /// Regression: only the links of the leader counted.
+    #[test]
+    fn target_of_a_transfer_needs_its_own_links_to_a_quorum() {
+        let links = ClusterReport { unreachable: [(3, 2)].into(), ..ClusterReport::default() };
+        let found =
+            |election| shortfall(&cluster(3, 3, election), &links, Change::Transfer(Some(2)));
+        assert_eq!(found(0), None);
+        assert!(found(3).unwrap().ends_with("node 2 is not connected to node 3"));
     }
 
     #[test]

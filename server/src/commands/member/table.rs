@@ -1,15 +1,20 @@
 //! Renders the member list as a table or as JSON.
 
-use client::{MemberRole, MemberStatus, Members};
+use std::collections::BTreeMap;
+
+use client::{MemberStatus, Members};
 use ctl::table::Table;
 use protocol::PeerState;
 use serde_json::{Value, json};
+use support::cluster_report::{ClusterReport, member_role_name};
 
 use super::priority::Priorities;
 
 const HEADINGS: [&str; 7] = ["NODE", "ROLE", "LAG", "STATE", "CLIENTS", "PEERS", "PRIORITY"];
 
-pub(super) fn table(members: &Members, priorities: &Priorities) -> String {
+/// `stats` are the statistics of the leader.
+pub(super) fn table(members: &Members, stats: &BTreeMap<String, u64>) -> String {
+    let (priorities, report) = (&Priorities::from_stats(stats), ClusterReport::from_stats(stats));
     let rows = members.members.iter().map(|member| row(member, members.leader, priorities).into());
     let text = Table::new(&HEADINGS).lines(rows.collect());
     let Members { election_quorum, commit_quorum, .. } = members;
@@ -30,12 +35,25 @@ pub(super) fn table(members: &Members, priorities: &Priorities) -> String {
              run: holdfast member transfer {node}\n"
         )
     });
-    text + &quorums + &backoff.unwrap_or_default() + &waiting.collect::<String>()
+    let reserved = report.with_role(None).into_iter().map(|node| {
+        format!(
+            "node {node} was added through the etcd API, and has not started; to cancel that, run: \
+             holdfast member remove {node}\n"
+        )
+    });
+    let warnings = report.warning_lines().into_iter().map(|line| line + "\n");
+    [text, quorums]
+        .into_iter()
+        .chain(backoff)
+        .chain(waiting)
+        .chain(reserved)
+        .chain(warnings)
+        .collect()
 }
 
 fn row(member: &MemberStatus, leader: u64, priorities: &Priorities) -> [String; 7] {
     let peer = &member.peer;
-    let role = if peer.node == leader { "leader" } else { role(member.role) };
+    let role = if peer.node == leader { "leader" } else { member_role_name(Some(member.role)) };
     [
         peer.node.to_string(),
         role.to_owned(),
@@ -45,15 +63,6 @@ fn row(member: &MemberStatus, leader: u64, priorities: &Priorities) -> [String; 
         member.peer_addr.clone(),
         priorities.of(peer.node).to_string(),
     ]
-}
-
-fn role(role: MemberRole) -> &'static str {
-    match role {
-        MemberRole::Voter => "voter",
-        MemberRole::Joining => "joining",
-        MemberRole::Learner => "learner",
-        MemberRole::Leaving => "leaving",
-    }
 }
 
 fn state(member: &MemberStatus) -> &'static str {
@@ -67,11 +76,12 @@ fn state(member: &MemberStatus) -> &'static str {
     }
 }
 
-pub(super) fn json(members: &Members, priorities: &Priorities) -> Value {
+pub(super) fn json(members: &Members, stats: &BTreeMap<String, u64>) -> Value {
+    let (priorities, report) = (Priorities::from_stats(stats), ClusterReport::from_stats(stats));
     let member = |member: &MemberStatus| {
         json!({
             "node": member.peer.node,
-            "role": role(member.role),
+            "role": member_role_name(Some(member.role)),
             "leader": member.peer.node == members.leader,
             "priority": priorities.of(member.peer.node),
             "state": state(member),
@@ -95,5 +105,7 @@ pub(super) fn json(members: &Members, priorities: &Priorities) -> Value {
         "commit_quorum": members.commit_quorum,
         "priority_backoff_ms": priorities.backoff_ms,
         "waiting": members.waiting,
+        "reserved": report.with_role(None),
+        "warnings": report.warnings_json(),
     })
 }

@@ -235,6 +235,15 @@ async function refresh_status() {
   status = await request('/status')
   $('#node').textContent = `node ${status.node}, ${status.role}, ${status.availability}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}, feature level ${status.feature_level}`
   document.title = `${status.role} ${status.node} · holdfast`
+  show_warnings(status.warnings)
+}
+
+function show_warnings(warnings) {
+  const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`
+  const lines = warnings.map(({ message, remedy }) =>
+    element('p', { className: 'warning' }, [element('strong', { text: sentence(message) }), ` ${sentence(remedy)}`]))
+  // Redraw only after a change, so that a screen reader announces each warning once.
+  if (lines.map((line) => line.textContent).join('') !== $('#warnings').textContent) $('#warnings').replaceChildren(...lines)
 }
 
 function show_plots(history) {

@@ -1,0 +1,175 @@
+//! The conditions under which a node refuses writes or cannot vote, each with its cause and remedy.
+//! Errors, log lines, metrics and the [cluster report](crate::cluster_report) all use these texts.
+
+/// A condition of one node. The discriminants are bit positions in [`Conditions`], which peers and
+/// clients receive, so they must not change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// This node leads, and rejects writes that add data.
+    GrowthRefused = 0,
+    /// The disk is full, or the node has reached `--space-max`.
+    OutOfSpace = 1,
+    /// The file system has no free inodes.
+    OutOfInodes = 2,
+    /// The log files have used up their file descriptors.
+    OutOfDescriptors = 3,
+    /// The disk is full, and overwriting a log file needs new blocks.
+    SharedBlocks = 4,
+    /// The keys have reached their memory limit.
+    OutOfMemory = 5,
+    /// Files of the data directory have disappeared.
+    FilesMissing = 6,
+    /// etcd's `NOSPACE` alarm is active.
+    NoSpaceAlarm = 7,
+    /// etcd's `CORRUPT` alarm is active.
+    CorruptAlarm = 8,
+    /// This node has recently rejected a write because of a quota.
+    QuotaExceeded = 9,
+    /// This node may have lost acknowledged data, and does not vote until it has caught up.
+    Recovering = 10,
+}
+
+/// The name, the cause and the remedy of a condition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Description {
+    /// The name in metrics and JSON.
+    pub name: &'static str,
+    /// What is wrong.
+    pub cause: &'static str,
+    /// What the operator can do.
+    pub remedy: &'static str,
+}
+
+impl Condition {
+    /// All conditions, indexed by discriminant.
+    pub const ALL: [Condition; 11] = [
+        Condition::GrowthRefused,
+        Condition::OutOfSpace,
+        Condition::OutOfInodes,
+        Condition::OutOfDescriptors,
+        Condition::SharedBlocks,
+        Condition::OutOfMemory,
+        Condition::FilesMissing,
+        Condition::NoSpaceAlarm,
+        Condition::CorruptAlarm,
+        Condition::QuotaExceeded,
+        Condition::Recovering,
+    ];
+
+    /// Describes the condition to an operator.
+    pub fn describe(self) -> Description {
+        let (name, cause, remedy) = match self {
+            Condition::GrowthRefused => (
+                "growth_refused",
+                "the cluster refuses writes that add data, because its leader or a majority of \
+                 its nodes cannot store them",
+                "relieve the nodes that the other warnings name; reads, deletes, locks and \
+                 overwrites that are no larger still work",
+            ),
+            Condition::OutOfSpace => (
+                "out_of_space",
+                "the disk is full",
+                "free space or delete keys, or raise --space-max if it is set",
+            ),
+            Condition::OutOfInodes => (
+                "out_of_inodes",
+                "the disk has no free inodes (`df -i`)",
+                "delete other files on that disk, or keys",
+            ),
+            Condition::OutOfDescriptors => (
+                "out_of_descriptors",
+                "the log files have reached the limit on open files",
+                "raise the limit (`ulimit -n`, or LimitNOFILE= in systemd), lower \
+                 --connections-max, or delete keys",
+            ),
+            Condition::SharedBlocks => (
+                "shared_blocks",
+                "the disk is full, and the log shares blocks with a copy or a snapshot",
+                "delete that copy or snapshot, or free other space",
+            ),
+            Condition::OutOfMemory => (
+                "out_of_memory",
+                "the memory for keys, sessions and locks is full",
+                "delete keys, or raise --memory-max or the memory limit",
+            ),
+            Condition::FilesMissing => (
+                "files_missing",
+                "data files were deleted, moved or replaced, so no write is acknowledged",
+                "read the node's log before you stop it",
+            ),
+            Condition::NoSpaceAlarm => (
+                "nospace_alarm",
+                "the NOSPACE alarm is active, so the etcd API refuses writes that store data",
+                "delete keys and compact, or raise --etcd-quota-bytes, and then run `etcdctl \
+                 alarm disarm`",
+            ),
+            Condition::CorruptAlarm => (
+                "corrupt_alarm",
+                "the CORRUPT alarm is active, so the etcd API refuses writes",
+                "check the member that `etcdctl alarm list` names, and then run `etcdctl alarm \
+                 disarm`",
+            ),
+            Condition::QuotaExceeded => (
+                "quota_exceeded",
+                "a quota has refused writes in the last minute",
+                "find it with `holdfast quota list`, and delete data or raise its limit",
+            ),
+            Condition::Recovering => (
+                "recovering",
+                "the data is still being recovered from the leader, so the node cannot vote",
+                "keep the other voters running until it has caught up",
+            ),
+        };
+        Description { name, cause, remedy }
+    }
+
+    /// Whether the condition concerns the cluster, whichever node reports it.
+    pub fn is_cluster_wide(self) -> bool {
+        use Condition::{CorruptAlarm, GrowthRefused, NoSpaceAlarm, QuotaExceeded};
+        matches!(self, GrowthRefused | NoSpaceAlarm | CorruptAlarm | QuotaExceeded)
+    }
+
+    /// Whether the condition sets the statistic `writes_refused`. Full memory refuses writes only on
+    /// the leader, and a quota only those under it.
+    pub fn refuses_writes(self) -> bool {
+        !matches!(self, Condition::OutOfMemory | Condition::QuotaExceeded | Condition::Recovering)
+    }
+}
+
+/// A set of conditions, with one bit for each. The bits of later releases are ignored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Conditions(pub u64);
+
+impl Conditions {
+    /// Whether the set has `condition`.
+    pub fn contains(self, condition: Condition) -> bool {
+        self.0 >> (condition as u8) & 1 == 1
+    }
+
+    /// Whether any of the conditions [refuses writes](Condition::refuses_writes).
+    pub fn refuse_writes(self) -> bool {
+        Condition::ALL.into_iter().any(|it| self.contains(it) && it.refuses_writes())
+    }
+}
+
+impl FromIterator<Condition> for Conditions {
+    fn from_iter<I: IntoIterator<Item = Condition>>(conditions: I) -> Conditions {
+        Conditions(conditions.into_iter().fold(0, |bits, it| bits | 1 << (it as u8)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_keep_their_bits_and_names() {
+        let names = "growth_refused out_of_space out_of_inodes out_of_descriptors shared_blocks \
+            out_of_memory files_missing nospace_alarm corrupt_alarm quota_exceeded recovering";
+        assert!(names.split(' ').eq(Condition::ALL.map(|it| it.describe().name)));
+        assert!(Condition::ALL.map(|it| it as u8).into_iter().eq(0..11));
+        let set = Conditions::from_iter([Condition::OutOfSpace, Condition::Recovering]);
+        assert_eq!(set, Conditions(0b100_0000_0010));
+        assert!(set.refuse_writes() && !Conditions(1 << 10 | 1 << 63).refuse_writes());
+    }
+}
