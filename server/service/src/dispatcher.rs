@@ -374,7 +374,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Whether the client's credential has become invalid and all its requests are answered. The
     /// front end then closes the connection, because the client must log in again.
-    pub(crate) fn is_logged_out(&self) -> bool {
+    fn is_logged_out(&self) -> bool {
         self.is_logged_out && self.requests() == 0
     }
 

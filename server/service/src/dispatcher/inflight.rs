@@ -319,6 +319,12 @@ impl Inflight {
         self.slots.get(usize::try_from(number).ok()?)?.pending()
     }
 
+    /// Returns the blocking lock acquisitions.
+    pub(super) fn acquisitions(&self) -> Vec<PendingRequest> {
+        let acquisitions = self.slots.iter().filter(|slot| matches!(slot, Slot::Acquire(_)));
+        acquisitions.filter_map(Slot::pending).collect()
+    }
+
     /// The memory of the table itself.
     pub(super) fn table_bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Slot>()

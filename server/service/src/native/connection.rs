@@ -162,16 +162,13 @@ impl Connection {
                 break parsed;
             }
         };
-        if let Err(error) = &parsed {
-            self.write_error(error.clone().into());
-        }
-        let login_end = self.dispatcher.login_end().filter(|_| parsed.is_ok());
-        let may_continue = parsed.is_ok() && login_end.is_none();
-        if let Some(error) = login_end {
+        let may_continue = parsed.is_ok() && !self.dispatcher.is_login_over();
+        if !may_continue {
+            let error = parsed.err().map_or_else(|| self.dispatcher.end_login(), Error::from);
             self.write_error(error);
         }
         self.dispatcher.account(self.intake.held_bytes());
-        may_continue && !self.dispatcher.is_logged_out()
+        may_continue
     }
 
     /// Submits the complete frames in the input, while there is capacity.

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Buf;
-use protocol::Error;
+use protocol::{Certainty, Error};
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
@@ -108,7 +108,12 @@ async fn serve(
         }
         if !connection.work() {
             timeout(TRANSFER_TIMEOUT, write.write_all_buf(connection.output())).await??;
-            return shut_down(&mut write).await.map(|()| Move::End);
+            shut_down(&mut write).await?;
+            if connection.dispatcher.is_login_over() {
+                // Unread requests would cause a TCP reset, which can discard the last replies.
+                linger(&mut read).await?;
+            }
+            return Ok(Move::End);
         }
         if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
             return Ok(next);
@@ -165,12 +170,14 @@ async fn serve(
 }
 
 /// Closes a connection with `error`, which the client gets only if it has read its earlier output.
+/// If that output answers every accepted request, no other request has taken effect.
 async fn abort(
     connection: &mut Connection,
     write: &mut (impl AsyncWrite + Unpin),
     error: Error,
 ) -> io::Result<Move> {
-    connection.write_error(error);
+    let certainty = if connection.requests() == 0 { Certainty::NotDone } else { error.certainty };
+    connection.write_error(Error { certainty, ..error });
     write_without_waiting(write, &std::mem::take(connection.output())).await;
     shut_down(write).await.map(|()| Move::End)
 }

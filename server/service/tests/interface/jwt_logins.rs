@@ -65,23 +65,22 @@ async fn expiry_answers_the_writes_in_flight_and_fails_everything_else_as_retrya
         }
     };
     assert_eq!((answered, failed), (writes.to_vec(), 3));
-    assert_eq!(error.message, login_ended().message);
+    assert_eq!(error, login_ended());
     let leader = cluster.leader();
     assert!(cluster.service(leader).state().read().get(b"late").is_none());
 }
 
-#[tokio::test]
-async fn expiry_wakes_and_closes_a_waiting_acquire_with_an_unknown_outcome() {
-    let (mut cluster, caller, expire) = start().await;
+/// Returns a native connection whose request 1 waits for a lock.
+fn wait_for_lock(cluster: &mut Cluster, caller: Caller) -> Connection {
     let acquire = |session| {
         let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
         Request::LockAcquire { origin, name: "lock".into(), wait: Wait::Forever }
     };
-    let mut holder = connect(&cluster, Caller::Administrator);
-    let session = holder.open_session(&mut cluster, "holder");
-    holder.call(&mut cluster, acquire(session)).unwrap();
+    let mut holder = connect(cluster, Caller::Administrator);
+    let session = holder.open_session(cluster, "holder");
+    holder.call(cluster, acquire(session)).unwrap();
     let open = Request::SessionOpen { nonce: 2, ttl_ms: 60_000, label: "waiter".into() };
-    let opened = connect(&cluster, caller.clone()).call(&mut cluster, open);
+    let opened = connect(cluster, caller.clone()).call(cluster, open);
     let Ok(Response::SessionOpened { session, .. }) = opened else { panic!("{opened:?}") };
 
     let mut input = BytesMut::new();
@@ -89,6 +88,26 @@ async fn expiry_wakes_and_closes_a_waiting_acquire_with_an_unknown_outcome() {
     let mut waiter = Connection::new(cluster.service(cluster.leader()), caller, input);
     assert!(waiter.work());
     (0..100).for_each(|_| cluster.step());
+    waiter
+}
+
+/// Returns the request ID, the code and the certainty of each error in the connection's output.
+fn take_errors(connection: &mut Connection) -> Vec<(u64, ErrorCode, Certainty)> {
+    let mut output = connection.take_output();
+    let frames = std::iter::from_fn(|| frame::decode(&mut output, u32::MAX).unwrap());
+    let errors = frames.map(|it| {
+        let response = Response::decode(it.header.kind, it.body).unwrap();
+        let Response::Error(error) = response else { panic!("{response:?}") };
+        (it.header.request_id, error.code, error.certainty)
+    });
+    errors.collect()
+}
+
+/// Regression: the close had an unknown outcome, and so had every write that was on its way.
+#[tokio::test]
+async fn expiry_closes_with_not_done_after_it_has_answered_a_waiting_acquire() {
+    let (mut cluster, caller, expire) = start().await;
+    let mut waiter = wait_for_lock(&mut cluster, caller);
     let (queue, mut cx) = (waiter.queue(), Context::from_waker(Waker::noop()));
     // Consume any earlier signal.
     if queue.poll_ready(&mut cx).is_ready() {
@@ -98,11 +117,33 @@ async fn expiry_wakes_and_closes_a_waiting_acquire_with_an_unknown_outcome() {
     expire();
     assert!(queue.poll_ready(&mut cx).is_ready());
     assert!(!waiter.work());
-    let last = frame::decode(&mut waiter.take_output(), u32::MAX).unwrap().unwrap();
-    let response = Response::decode(last.header.kind, last.body).unwrap();
-    let Response::Error(error) = response else { panic!("{response:?}") };
-    assert_eq!(last.header.request_id, 0);
-    assert_eq!((error.code, error.certainty), (ErrorCode::Unavailable, Certainty::Unknown));
+    let expected = [
+        (1, ErrorCode::Unavailable, Certainty::Unknown),
+        (0, ErrorCode::Unavailable, Certainty::NotDone),
+    ];
+    assert_eq!(take_errors(&mut waiter), expected);
+}
+
+/// Regression: a connection with a revoked credential closed without an error, or stayed open for as
+/// long as an acquisition waited.
+#[tokio::test]
+async fn revocation_closes_with_not_done_after_it_has_answered_a_waiting_acquire() {
+    let (mut cluster, caller, _) = start().await;
+    let mut waiter = wait_for_lock(&mut cluster, caller);
+    let mut administrator = connect(&cluster, Caller::Administrator);
+    administrator.call(&mut cluster, put_record(Record::User("bob"))).unwrap();
+    let delete = transaction([Operation::delete(Record::User("ann").to_key())]);
+    administrator.call(&mut cluster, delete).unwrap();
+    let mut input = BytesMut::new();
+    put("key", 1).encode_into(2, &mut input);
+    waiter.receive(&input);
+    assert!(!waiter.work());
+    let expected = [
+        (2, ErrorCode::Unauthenticated, Certainty::NotDone),
+        (1, ErrorCode::Unavailable, Certainty::Unknown),
+        (0, ErrorCode::Unavailable, Certainty::NotDone),
+    ];
+    assert_eq!(take_errors(&mut waiter), expected);
 }
 
 #[tokio::test]
