@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::core::{
-    HEDGE_AFTER_US, LEADER_SEARCH_US_MAX, is_loopback_endpoint, is_permanent, rejects_client,
+    HEDGE_AFTER_US, LEADER_SEARCH_US_MAX, LoginGrace, Micros, is_loopback_endpoint, is_permanent,
+    rejects_client,
 };
 use crate::login::ReloadableLogin;
 use crate::{ClientOptions, Connection, Error};
@@ -33,13 +34,33 @@ pub struct BulkClient {
     connection: Option<Connection>,
     /// The number of connection attempts, which selects the next endpoint.
     attempts: usize,
+    login_grace: LoginGrace,
+    /// The origin of the times in `login_grace`.
+    created: Instant,
 }
 
 impl BulkClient {
     /// Creates a client for the nodes at `endpoints` (`host:port`). It connects lazily.
     pub fn new(endpoints: &[String], options: ClientOptions) -> BulkClient {
         let (configured, endpoints) = (endpoints.len(), endpoints.to_vec());
-        BulkClient { endpoints, configured, options, connection: None, attempts: 0 }
+        let (login_grace, created) = (LoginGrace::default(), Instant::now());
+        BulkClient {
+            endpoints,
+            configured,
+            options,
+            connection: None,
+            attempts: 0,
+            login_grace,
+            created,
+        }
+    }
+
+    /// Declares that another client has already logged in with the same credential. A refused JWT is
+    /// then retried for a minute even on the first connection, which may fall into a rotation.
+    #[must_use]
+    pub fn after_login(mut self) -> BulkClient {
+        self.login_grace.accept(self.options.login.as_ref());
+        self
     }
 
     /// Returns the cluster's size limit for values, in bytes.
@@ -174,7 +195,13 @@ impl BulkClient {
             async move { Connection::log_in(&addr, &hello, tls.as_ref(), login.as_ref()).await }
         };
         let may_be_balancer = self.configured == 1 && index == 0;
-        let connection = if may_be_balancer { race(dial).await? } else { dial().await? };
+        let mut result = if may_be_balancer { race(dial).await } else { dial().await };
+        if let Err(Error::Refused(refusal)) = &mut result {
+            let now = Micros(u64::try_from(self.created.elapsed().as_micros()).unwrap_or(u64::MAX));
+            self.login_grace.review(now, refusal);
+        }
+        let connection = result?;
+        self.login_grace.accept(login);
         let welcome = connection.welcome();
         if welcome.version < BulkRequest::SINCE {
             let message = format!("{addr} runs a release without this request; upgrade it first");

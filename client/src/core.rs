@@ -37,6 +37,7 @@ mod latency;
 mod leader;
 mod leader_probe;
 mod link_estimate;
+mod login_grace;
 mod orphans;
 mod pending;
 mod queue;
@@ -66,6 +67,7 @@ use self::endpoints::Endpoints;
 pub(crate) use self::id_map::IdMap;
 use self::last_errors::LastErrors;
 use self::latency::Latency;
+pub(crate) use self::login_grace::LoginGrace;
 use self::queue::SendQueue;
 pub(crate) use self::replies::{is_permanent, rejects_client};
 use self::session::Session;
@@ -269,6 +271,7 @@ pub struct Core {
     hello: Hello,
     /// The credentials for new connections, and whether those connections are encrypted.
     login: Option<(Login, bool)>,
+    login_grace: LoginGrace,
     cluster_id: Option<u128>,
     /// The cluster ID that this core and its [reader](Core::reader) must agree on, if it has one.
     common_cluster_id: Option<Arc<OnceLock<u128>>>,
@@ -348,6 +351,7 @@ impl Core {
             follows_leader: true,
             hello,
             login: None,
+            login_grace: LoginGrace::default(),
             jitter,
             needs_discovery: !endpoints.has_alternatives(),
             endpoints,

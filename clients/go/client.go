@@ -44,6 +44,7 @@ type Client struct {
 
 	endpoints endpoints
 	names     names
+	grace     loginGrace
 	// cluster is the ID in the first Welcome.
 	cluster     atomic.Pointer[clusterID]
 	inflightMax atomic.Int64

@@ -101,7 +101,11 @@ func (c *Client) secure(link *link) error {
 
 // greet sends Hello and checks the Welcome.
 func (c *Client) greet(link *link) error {
-	hello, err := c.hello(link)
+	login, err := c.config.login()
+	if err != nil {
+		return err
+	}
+	hello, err := c.hello(link, login)
 	if err != nil {
 		return err
 	}
@@ -119,6 +123,7 @@ func (c *Client) greet(link *link) error {
 		if err != nil {
 			return err
 		}
+		c.grace.review(refusal.err)
 		return refusal.err
 	}
 	if link.welcome, err = decodeFrame(frame.Kind, frame.Body, decodeWelcome); err != nil {
@@ -132,14 +137,11 @@ func (c *Client) greet(link *link) error {
 		return notDone(ErrWrongCluster, "the node belongs to cluster %v, not %v", cluster, c.cluster.Load())
 	}
 	c.inflightMax.Store(link.inflightMax)
+	c.grace.accept(login)
 	return nil
 }
 
-func (c *Client) hello(link *link) ([]byte, error) {
-	login, err := c.config.login()
-	if err != nil {
-		return nil, err
-	}
+func (c *Client) hello(link *link, login login) ([]byte, error) {
 	if login.secret != "" && c.config.TLS == nil && !link.isLocal() {
 		return nil, notDone(ErrUnauthenticated, "the client sends a password or token without TLS only to localhost or a loopback address; set Config.TLS")
 	}

@@ -70,3 +70,37 @@ func TestSecretDoesNotPassALocalProxyWithoutTLS(t *testing.T) {
 		})
 	}
 }
+
+// Calls failed for good if the issuer's new key reached the nodes after the new token.
+func TestRefusedJWTIsRetriedForAMinuteAfterALogin(t *testing.T) {
+	for token, retried := range map[string]Code{"eyJh.eyJz.c2ln": ErrUnavailable, "secret": ErrUnauthenticated} {
+		withFakeNode(t, Config{Token: token}, func(t *testing.T, n *fakeNode) {
+			n.client.config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := n.dial(ctx, network, addr)
+				return loopbackConn{conn}, err
+			}
+			refuse := func(sent, want Code) {
+				t.Helper()
+				n.handle(wire.Hello, refuseWith(sent, 0))
+				if _, err := n.client.dial(t.Context(), "localhost:7400"); err == nil || err.Code != want {
+					t.Errorf("%s: got %v, want %v", token, err, want)
+				}
+			}
+			refuse(ErrUnauthenticated, ErrUnauthenticated)
+			for range 2 {
+				n.handle(wire.Hello, n.welcome)
+				link, err := n.client.dial(t.Context(), "localhost:7400")
+				if err != nil {
+					t.Fatal(err)
+				}
+				link.socket.Close()
+				time.Sleep(10 * time.Minute)
+				refuse(ErrUnavailable, ErrUnavailable)
+				time.Sleep(59 * time.Second)
+				refuse(ErrUnauthenticated, retried)
+				time.Sleep(2 * time.Second)
+				refuse(ErrUnauthenticated, ErrUnauthenticated)
+			}
+		})
+	}
+}

@@ -24,7 +24,10 @@ impl Core {
     /// Handles the first message on a connection. It is either the node's `Welcome` or a rejection
     /// of the handshake.
     pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, kind: u8, body: &[u8]) {
-        let welcome = Welcome::decode(kind, Bytes::copy_from_slice(body));
+        let mut welcome = Welcome::decode(kind, Bytes::copy_from_slice(body));
+        if let Ok(Err(refusal)) = &mut welcome {
+            self.login_grace.review(now, refusal);
+        }
         if let Ok(Err(refusal)) = &welcome
             && (!is_permanent(refusal.code) || refusal.code == ErrorCode::Unauthenticated)
         {
@@ -59,6 +62,7 @@ impl Core {
             return self.handle_refused_handshake(now, conn, refusal);
         }
         self.rejection = None;
+        self.login_grace.accept(self.login.as_ref().map(|(login, _)| login));
         let link = self.conn_mut(conn);
         link.enter(Phase::Ready, now);
         link.node = welcome.node;

@@ -13,6 +13,7 @@ from . import _messages as messages
 from ._batches import Part
 from ._frames import HEADER_BYTES, Body, encode_body
 from ._links import AdaptiveDeadline, Latency, Link, is_name
+from ._login_grace import LoginGrace
 from ._messages import Certainty, Error, NodeStatus, Welcome
 from ._queue import PERIOD_SECONDS, Queues, Ticket
 from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, failure, is_refusal, is_safe_to_retry
@@ -108,6 +109,7 @@ class Core:
         self.cluster_id = cluster_id
         """The ID of the only cluster that this client accepts. Unless configured, it comes from the first node that responds."""
         self.random = random
+        self._login_grace = LoginGrace()
         self.caller: Callable[[], object] = lambda: None
         """A function that returns the identity of the current thread or asyncio task. The runner sets it."""
         self.on_silence: Callable[[str], object] = lambda _: None
@@ -435,7 +437,8 @@ class Core:
     def _link(self, address: str) -> Link:
         if address not in self._links:
             self._forget_former_nodes()
-            self._links[address] = Link(functools.partial(self.on_silence, address), {address} == set(self._endpoints), is_name(address))
+            on_silence = functools.partial(self.on_silence, address)
+            self._links[address] = Link(on_silence, {address} == set(self._endpoints), is_name(address), self._login_grace)
         return self._links[address]
 
     def _forget_former_nodes(self) -> None:

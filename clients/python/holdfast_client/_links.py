@@ -6,6 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import Callable, Optional
 
+from ._login_grace import LoginGrace
+
 HALF_LIFE_SECONDS = 10.0
 """The minimum time between two decreases of a latency estimate."""
 
@@ -30,7 +32,15 @@ class Latency:
 class Link:
     """What all connections to one address share. Threads use it without a lock, because no update depends on another."""
 
-    def __init__(self, on_silence: Optional[Callable[[], object]] = None, is_only_endpoint: bool = False, is_name: bool = False) -> None:
+    def __init__(
+        self,
+        on_silence: Optional[Callable[[], object]] = None,
+        is_only_endpoint: bool = False,
+        is_name: bool = False,
+        login_grace: Optional[LoginGrace] = None,
+    ) -> None:
+        self.login_grace = login_grace or LoginGrace()
+        """Shared by all links of a client."""
         self._is_only_endpoint = is_only_endpoint
         """Whether the application has configured only this address."""
         self._is_name = is_name

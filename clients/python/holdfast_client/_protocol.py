@@ -46,6 +46,7 @@ class ConnectionState:
     ) -> None:
         self.address = address
         self._link = link or Link()
+        self._login = login
         self.welcome: Optional[Welcome] = None
         self.ended: Optional[Error] = None
         """The error that closed the connection, or `None` while it is open."""
@@ -276,6 +277,7 @@ class ConnectionState:
                 self._on_welcome(message)
             elif self.welcome is None and isinstance(message, Error) and message.code in (*RETRYABLE, Code.UNAUTHENTICATED):
                 self._link.refused_at = self.active_at
+                message = self._link.login_grace.review(message, self.active_at)
             if self.is_draining and not self._outstanding[request_id]:
                 return  # The request has failed already. If it is a watch stream, further frames may follow.
             if request_id not in self._streams or not isinstance(message, Events):
@@ -297,6 +299,7 @@ class ConnectionState:
         if self.welcome or not VERSION_MIN <= welcome.version <= VERSION_MAX:
             raise Malformed(f"unexpected handshake response with protocol version {welcome.version}")
         self.welcome = welcome
+        self._link.login_grace.accept(self._login)
         self._record_round_trip(self._opened_at)
         self._link.node, self._link.was_leader = welcome.node, welcome.leader is not None and welcome.leader.node == welcome.node
         keys, value = 2 * welcome.key_bytes_max, welcome.value_bytes_max

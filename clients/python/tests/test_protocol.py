@@ -13,7 +13,9 @@ from support import (
 
 from holdfast_client import Code, HoldfastError, QuotaExceeded
 from holdfast_client import _messages as m
+from holdfast_client._credentials import _login
 from holdfast_client._frames import HEADER, FrameReader, encode_body, encode_frame
+from holdfast_client._links import Link
 from holdfast_client._protocol import DEAD_SECONDS, PING_SECONDS, ConnectionState
 from holdfast_client._types import Consistency
 from holdfast_client.errors import error_of
@@ -120,6 +122,22 @@ class ConnectionStates(unittest.TestCase):
         request = self.state.send(GET, 0.0)
         self.state.receive(frame(0, m.Error(Code.BAD_FRAME, m.Certainty.NOT_DONE, "wrong checksum")), 0.0)
         self.assert_ended(request, Code.BAD_FRAME, m.Certainty.UNKNOWN)
+
+    def test_refused_jwt_is_retried_for_a_minute_after_a_login(self) -> None:
+        # Regression: calls failed for good if the issuer's new key reached the nodes after the new token.
+        def greet(link: Link, token: str, reply: Any, now: float) -> Any:
+            state = ConnectionState("a:1", "test", None, now, _login(None, None, token, reread=False), link)
+            state.receive(frame(state.hello_id, reply), now)
+            return state.responses[state.hello_id]
+
+        final, expired = (m.Error(code, m.Certainty.NOT_DONE, "no") for code in (Code.UNAUTHENTICATED, Code.UNAVAILABLE))
+        for token, retried in (("eyJh.eyJz.c2ln", expired), ("secret", final)):
+            link = Link()
+            self.assertEqual(greet(link, token, final, 0.0), final)
+            for start in (1000.0, 2000.0):
+                greet(link, token, WELCOME, start - 500)
+                replies = [greet(link, token, reply, start + late) for reply, late in ((expired, 0), (final, 59), (final, 61))]
+                self.assertEqual(replies, [expired, retried, final])
 
     def test_idle_connection_is_not_pinged(self) -> None:
         self.handshake()

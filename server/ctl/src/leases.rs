@@ -22,8 +22,9 @@ pub(crate) struct LeaseCache {
 }
 
 impl LeaseCache {
+    /// Creates an empty cache. It connects only after a watch has delivered events.
     pub(crate) fn new(client: BulkClient) -> LeaseCache {
-        LeaseCache { client, sessions: BTreeMap::new() }
+        LeaseCache { client: client.after_login(), sessions: BTreeMap::new() }
     }
 
     /// Looks up the unknown sessions of `events`. Waits while the cluster is unavailable.

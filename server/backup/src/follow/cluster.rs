@@ -92,7 +92,8 @@ impl Remote {
         client: &Client,
         reader: Bytes,
     ) -> Result<Remote, Failure> {
-        let (runtime, bulk) = (Handle::current(), connect.target()?.bulk_client(client.timeout()));
+        let runtime = Handle::current();
+        let bulk = connect.target()?.bulk_client(client.timeout()).after_login();
         let (endpoints, connect, client) =
             (connect.cluster()?.endpoints, connect.clone(), client.clone());
         Ok(Remote { runtime, connect, endpoints, client, bulk, reader, failed: None })
@@ -202,7 +203,7 @@ impl Cluster for Remote {
         let options =
             SaveOptions { exclude: excluded, show_progress: false, destination: "the archive" };
         let bulk = self.connect.target()?.bulk_client(self.client.timeout().max(RETRY_TIMEOUT));
-        let saved = self.runtime.block_on(save(&self.client, bulk, options, to))?;
+        let saved = self.runtime.block_on(save(&self.client, bulk.after_login(), options, to))?;
         if !saved.is_complete {
             let failure =
                 Failure::failed("the backup agent may not read the users, roles and znodes");

@@ -1,6 +1,8 @@
 //! Tests of logins with JWTs, through the ports of a real node.
 
 use std::io::Write;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use kit::cluster::Port;
@@ -149,6 +151,44 @@ fn lock_waiter_watch_and_backup_agent_survive_a_late_renewal_of_token_and_key() 
     holder.read_until(|line| line == "done");
     waiter.read_until(|line| line == "next");
     assert!(holder.wait().success() && waiter.wait().success());
+    agent.stop();
+}
+
+/// Regression: clients exited if the issuer's new key reached the node after their new token.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a client must never read half a token")]
+fn watch_and_backup_agent_survive_a_key_that_arrives_after_its_token() {
+    let (old, new) = (Issuer::new(1), Issuer::new(2));
+    let (node, keys) = start(&old);
+    let (files, archive) = (node.files(), Archive::new());
+    let renew = |issuer: &Issuer, seconds| {
+        files.write("next", issuer.token(USER, now_s() + seconds));
+        std::fs::rename(files.path("next"), files.path("token")).unwrap();
+    };
+    renew(&old, 4);
+    let (mut watch, agent) = std::thread::scope(|scope| {
+        // Short tokens make the clients reconnect soon, without the removal of a key.
+        let (_running, stopped) = mpsc::channel::<()>();
+        let (renew, old) = (&renew, &old);
+        scope.spawn(move || {
+            while stopped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+                renew(old, 4);
+            }
+        });
+        let mut watch = node.spawn(&[&LOGIN[..], &["watch", "key", "--now"]].concat());
+        watch.read_until(|line| line.ends_with("first"));
+        let agent = archive.follow(&node, &LOGIN);
+        let put = node.run_as("root", &["put", "key", "before", "-o", "json"]).expect(0, &[]);
+        agent.wait_for(put.json()["revision"].as_u64().unwrap());
+        (watch, agent)
+    });
+    renew(&new, 3_600);
+    let rejected = || node.cluster.metric(1, "holdfast_jwt_checks_total{result=\"rejected\"}");
+    wait::until("the new token is refused repeatedly", || rejected() >= Some(16.0));
+    keys.write("keys", [old.pem(), new.pem()].concat());
+    let put = node.run_as("root", &["put", "key", "after", "-o", "json"]).expect(0, &[]);
+    watch.read_until(|line| line.ends_with("after"));
+    agent.wait_for(put.json()["revision"].as_u64().unwrap());
     agent.stop();
 }
 
