@@ -81,6 +81,15 @@ groups:
           summary: "{{ $labels.instance }} cannot save its revoked certificates"
           description: "The node rejects them, but after a restart it would know the new ones only from its installed lists. Its log names the cause, such as a full disk."
 
+      - alert: HoldfastJwtKeyUnknown
+        expr: increase(holdfast_jwt_unknown_key_total[2m]) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} rejects JWTs with an unknown key ID"
+          description: "The issuer has probably rotated its key, and clients are locked out as their tokens are renewed. Refresh the file --jwt-keys on every node; see `Refresh the keys` in docs/operations/authentication.md."
+
       - alert: HoldfastJwtKeysReloadFailed
         expr: holdfast_jwt_keys_reload_failed == 1
         for: 5m

@@ -49,6 +49,19 @@ tests:
         eval_time: 3m
         exp_samples: []
 
+  - name: one node gets the issuer's new key a little late, and another never
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_jwt_unknown_key_total{job="holdfast",instance="a"}', values: 0+20x10}
+      - {series: 'holdfast_jwt_unknown_key_total{job="holdfast",instance="b"}', values: 0 20x10}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastJwtKeyUnknown",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastJwtKeyUnknown",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
+
   - name: the file with the JWT keys stays invalid
     interval: 1m
     input_series:

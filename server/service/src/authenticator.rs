@@ -105,7 +105,9 @@ impl Authenticator {
                 if is_jwt(token.as_bytes())
                     && Caller::from_token(&token, &state.read()).is_none() =>
             {
-                let login = self.verify_jwt(token.as_bytes(), source).map_err(Error::from);
+                let login = self.verify_jwt(token.as_bytes(), source).map_err(|error| {
+                    self.jwts.get().map_or_else(|| error.into(), |jwts| jwts.refusal(error))
+                });
                 return login.map(Caller::from_jwt).inspect_err(|error| {
                     // The caller audits the other refusals.
                     if error.code == ErrorCode::Unavailable {

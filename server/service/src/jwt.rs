@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aws_lc_rs::digest::{SHA256, digest};
 use jsonwebtoken::Algorithm;
 use parking_lot::Mutex;
+use protocol::{Error, ErrorCode};
 
 pub use self::error::JwtError;
 use self::keys::Key;
@@ -39,8 +40,7 @@ mod token;
 
 /// The size limit of a token. A native client's token must also fit in its handshake.
 pub const JWT_BYTES_MAX: usize = 4_096;
-/// How long after a token's expiry, or the removal of its key, the error is retryable. The
-/// client's token file may be renewed late.
+/// How long after a token's expiry, or the removal of a key, a refusal has a retryable code.
 const RENEWAL_GRACE_MS: u64 = 60_000;
 /// The number of verified tokens above which those without a connection are forgotten.
 const CACHED_LOGINS_MAX: usize = 10_000;
@@ -55,6 +55,8 @@ pub struct Verifier {
     tables: Mutex<Tables>,
     /// The number of checks for each of [`RESULTS`].
     checks: [AtomicU64; RESULTS.len()],
+    /// The number of rejected tokens whose key ID and algorithm no key has.
+    unknown_keys: AtomicU64,
 }
 
 const RESULTS: [&str; 4] = ["accepted", "expired", "rejected", "throttled"];
@@ -63,20 +65,14 @@ const RESULTS: [&str; 4] = ["accepted", "expired", "rejected", "throttled"];
 struct Tables {
     /// The wall clock, in Unix milliseconds.
     now_ms: u64,
-    keys: Arc<Keys>,
+    keys: Arc<Vec<Key>>,
+    /// When a key was last removed, in Unix milliseconds.
+    removal_ms: Option<u64>,
     logins: BTreeMap<Hash, Verified>,
     /// The tokens whose signature check has failed in the current second.
     failed_tokens: BTreeMap<Hash, JwtError>,
     /// The number of failed signature checks of each host in the current second.
     failed_checks: BTreeMap<Option<IpAddr>, usize>,
-}
-
-#[derive(Default)]
-struct Keys {
-    current: Vec<Key>,
-    /// The keys that the last change has removed. They only select the error for a token.
-    removed: Vec<Key>,
-    changed_ms: u64,
 }
 
 /// A login that has not ended, and what its validity depends on.
@@ -90,17 +86,18 @@ struct Verified {
 impl Verifier {
     /// Creates a verifier at the Unix time `now_ms`.
     pub fn new(policy: Policy, keys: KeySet, now_ms: u64) -> Verifier {
-        let keys = Arc::new(Keys { current: keys.into_keys(), ..Keys::default() });
+        let keys = Arc::new(keys.into_keys());
         let tables = Mutex::new(Tables { now_ms, keys, ..Tables::default() });
-        Verifier { policy, tables, checks: Default::default() }
+        Verifier { policy, tables, checks: Default::default(), unknown_keys: AtomicU64::new(0) }
     }
 
     /// Replaces the keys, and ends the logins whose key is not among them.
     pub fn set_keys(&self, keys: KeySet) {
-        let (current, mut tables) = (keys.into_keys(), self.tables.lock());
-        let removed = tables.keys.current.iter().filter(|it| !current.contains(it)).cloned();
-        let keys = Keys { removed: removed.collect(), current, changed_ms: tables.now_ms };
-        tables.end_logins(|it| !keys.trusts(it));
+        let (keys, mut tables) = (keys.into_keys(), self.tables.lock());
+        if tables.keys.iter().any(|key| !keys.contains(key)) {
+            tables.removal_ms = Some(tables.now_ms);
+        }
+        tables.end_logins(|it| !keys.iter().any(|key| key.replaces(&it.key, it.algorithm)));
         tables.failed_tokens.clear();
         tables.keys = Arc::new(keys);
     }
@@ -121,12 +118,17 @@ impl Verifier {
 
     /// The number of keys in use.
     pub fn key_count(&self) -> usize {
-        self.tables.lock().keys.current.len()
+        self.tables.lock().keys.len()
     }
 
     /// The number of checks of tokens, by result.
     pub fn checks(&self) -> impl Iterator<Item = (&'static str, u64)> {
         RESULTS.into_iter().zip(self.checks.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// The number of tokens that were rejected because no key has their key ID and algorithm.
+    pub fn unknown_keys(&self) -> u64 {
+        self.unknown_keys.load(Ordering::Relaxed)
     }
 
     /// Returns the login for a token that a client on `host` has sent.
@@ -143,7 +145,28 @@ impl Verifier {
             Err(_) => 2,
         };
         self.checks[index].fetch_add(1, Ordering::Relaxed);
+        if matches!(result, Err(JwtError::UnknownKey)) {
+            self.unknown_keys.fetch_add(1, Ordering::Relaxed);
+        }
         result
+    }
+
+    /// Returns the error for a handshake whose token was refused.
+    ///
+    /// The client libraries of 0.1.5 do not retry `unauthenticated`. For them, the code is
+    /// retryable for a minute after the event that may have invalidated the token.
+    pub(crate) fn refusal(&self, error: JwtError) -> Error {
+        let tables = self.tables.lock();
+        let since_ms = if let JwtError::Expired { at_ms } = error {
+            Some(at_ms)
+        } else {
+            let lacks_key = matches!(error, JwtError::UnknownKey | JwtError::Signature);
+            tables.removal_ms.filter(|_| lacks_key)
+        };
+        if since_ms.is_some_and(|it| tables.now_ms.abs_diff(it) < RENEWAL_GRACE_MS) {
+            return Error::not_done(ErrorCode::Unavailable, error.to_string());
+        }
+        error.into()
     }
 
     fn find_or_verify(&self, text: &[u8], host: Option<IpAddr>) -> Result<Arc<JwtLogin>, JwtError> {
@@ -172,7 +195,7 @@ impl Verifier {
                 return Err(JwtError::Throttled);
             }
             let mut checks = 0;
-            let signer = keys.signer_of(&token, now_ms, &mut checks);
+            let signer = signer_of(&keys, &token, &mut checks);
 
             let mut tables = self.tables.lock();
             if !Arc::ptr_eq(&keys, &tables.keys) || expires_ms <= tables.now_ms {
@@ -210,30 +233,17 @@ impl Tables {
     }
 }
 
-impl Keys {
-    /// Returns the current key that has signed `token`. Adds the signature checks to `checks`.
-    fn signer_of(
-        &self,
-        token: &Token<'_>,
-        now_ms: u64,
-        checks: &mut usize,
-    ) -> Result<&Key, JwtError> {
-        let mut has_signed = |key: &&Key| {
-            let is_candidate = key.may_have_signed(token);
-            *checks += usize::from(is_candidate);
-            is_candidate && key.has_signed(token)
-        };
-        if let Some(key) = self.current.iter().find(&mut has_signed) {
+/// Returns the key that has signed `token`. Adds the signature checks to `checks`.
+fn signer_of<'a>(
+    keys: &'a [Key],
+    token: &Token<'_>,
+    checks: &mut usize,
+) -> Result<&'a Key, JwtError> {
+    for key in keys.iter().filter(|key| key.may_have_signed(token)) {
+        *checks += 1;
+        if key.has_signed(token) {
             return Ok(key);
         }
-        let is_recent = now_ms.abs_diff(self.changed_ms) < RENEWAL_GRACE_MS;
-        if is_recent && self.removed.iter().any(|key| has_signed(&key)) {
-            return Err(JwtError::KeyRemoved);
-        }
-        Err(if *checks == 0 { JwtError::UnknownKey } else { JwtError::Signature })
     }
-
-    fn trusts(&self, verified: &Verified) -> bool {
-        self.current.iter().any(|key| key.replaces(&verified.key, verified.algorithm))
-    }
+    Err(if *checks == 0 { JwtError::UnknownKey } else { JwtError::Signature })
 }

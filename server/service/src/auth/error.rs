@@ -51,11 +51,10 @@ impl From<AuthError> for Error {
         let code = match error {
             AuthError::Service(error) => return error,
             AuthError::Anonymous => return authentication_required(),
-            AuthError::Jwt(error @ JwtError::Throttled) => return error.into(),
-            AuthError::InvalidToken
-            | AuthError::Jwt(_)
-            | AuthError::WrongPassword
-            | AuthError::NoPassword => ErrorCode::Unauthenticated,
+            AuthError::Jwt(error) => return error.into(),
+            AuthError::InvalidToken | AuthError::WrongPassword | AuthError::NoPassword => {
+                ErrorCode::Unauthenticated
+            }
             AuthError::UnknownUser | AuthError::Denied => ErrorCode::PermissionDenied,
             AuthError::NotEnabled | AuthError::PasswordTooLong | AuthError::Rejected(_) => {
                 ErrorCode::BadRequest

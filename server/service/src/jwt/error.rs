@@ -40,8 +40,8 @@ pub enum JwtError {
     /// The token has expired.
     #[error("the JWT has expired; renew it")]
     Expired {
-        /// Whether the client's token may just be about to be renewed.
-        is_recent: bool,
+        /// The token's expiry, in Unix milliseconds.
+        at_ms: u64,
     },
     /// The token's validity has not begun.
     #[error("the JWT is not valid yet (nbf); check the clocks of its issuer and of this node")]
@@ -52,22 +52,16 @@ pub enum JwtError {
     /// No key verifies the signature.
     #[error("the JWT's signature matches no key in --jwt-keys")]
     Signature,
-    /// The key that signed the token has just been removed.
-    #[error("the JWT's key was removed from --jwt-keys; renew the token")]
-    KeyRemoved,
     /// The client's host has sent too many invalid signatures.
     #[error("too many JWTs with invalid signatures from this address; try again later")]
     Throttled,
 }
 
-/// Converts to the error for a login. It is retryable if the client's token file may soon be
-/// renewed.
+/// Converts to the error for a login.
 impl From<JwtError> for Error {
     fn from(error: JwtError) -> Error {
         let code = if error == JwtError::Throttled {
             ErrorCode::TooManyRequests
-        } else if matches!(error, JwtError::Expired { is_recent: true } | JwtError::KeyRemoved) {
-            ErrorCode::Unavailable
         } else {
             ErrorCode::Unauthenticated
         };

@@ -7,7 +7,6 @@ use etcd_auth::Namespace;
 use jsonwebtoken::{Algorithm, AlgorithmFamily};
 use serde_json::{Map, Value};
 
-use super::RENEWAL_GRACE_MS;
 use super::error::JwtError;
 
 /// How far the issuer's clock may be ahead, so that a token is valid as soon as it is issued.
@@ -113,8 +112,8 @@ impl Policy {
         }
         let expires_ms = token.time_ms("exp")?.or((!self.requires_expiry).then_some(u64::MAX));
         let expires_ms = expires_ms.ok_or(JwtError::NoExpiry)?;
-        if let Some(late_ms) = now_ms.checked_sub(expires_ms) {
-            return Err(JwtError::Expired { is_recent: late_ms < RENEWAL_GRACE_MS });
+        if expires_ms <= now_ms {
+            return Err(JwtError::Expired { at_ms: expires_ms });
         }
         if token.time_ms("nbf")?.is_some_and(|it| it.saturating_sub(now_ms) > CLOCK_SKEW_MS) {
             return Err(JwtError::NotYetValid);
