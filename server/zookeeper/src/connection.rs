@@ -520,9 +520,9 @@ impl Connection {
     /// Handles the result of a keep-alive. An error is the reason to close the connection.
     fn finish_keep_alive(&mut self, result: ZnodeResult, now_ms: u64) -> Result<(), String> {
         match result {
-            Ok(ZnodeReply::Alive) => {
+            Ok(ZnodeReply::Alive { timeout_ms }) => {
                 self.heartbeat.succeed();
-                self.accept_before_move(now_ms);
+                self.accept_before_move(timeout_ms, now_ms);
             }
             // The connection's own resume or close has the result that the client must get.
             Ok(_) if matches!(self.phase, Phase::Connecting | Phase::Draining) => {
@@ -564,7 +564,7 @@ impl Connection {
                 self.pipeline.interrupt(id, Some(Outcome::Fatal(Code::SessionExpired)));
             }
             Ok(ZnodeReply::SessionMoved) => return Err("the session has moved".to_owned()),
-            Ok(reply @ (ZnodeReply::Connected { .. } | ZnodeReply::Alive)) => {
+            Ok(reply @ (ZnodeReply::Connected { .. } | ZnodeReply::Alive { .. })) => {
                 unreachable!("a request has no result {reply:?}")
             }
             Err(error) => match Reaction::to(&error) {

@@ -75,7 +75,10 @@ pub enum ZnodeReply {
         timeout_ms: u64,
     },
     /// The session's timeout was restarted.
-    Alive,
+    Alive {
+        /// The timeout that the leader has granted, in milliseconds.
+        timeout_ms: u64,
+    },
     /// The session was closed.
     Closed {
         /// A revision at which the session's ephemeral znodes are deleted.

@@ -228,7 +228,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 Answer::Outcome(Outcome::SessionUnknown)
                 | Answer::Error(Error { code: ErrorCode::SessionUnknown, .. }),
             ) => Ok(ZnodeReply::SessionExpired),
-            (_, Answer::Alive { .. }) => Ok(ZnodeReply::Alive),
+            (_, Answer::Alive { ttl_ms }) => Ok(ZnodeReply::Alive { timeout_ms: ttl_ms }),
             (_, failure) => return self.complete(pending, failure),
         };
         match reply {

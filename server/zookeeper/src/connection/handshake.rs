@@ -244,13 +244,15 @@ impl Connection {
         self.close(&rejection);
     }
 
-    /// Accepts a client whose session has yet to move, and which the leader has just renewed.
-    pub(super) fn accept_before_move(&mut self, now_ms: u64) {
+    /// Accepts a client whose session has yet to move, and which the leader has just renewed for
+    /// `granted_ms`. A concurrent handshake may have shortened the timeout that this node knows.
+    pub(super) fn accept_before_move(&mut self, granted_ms: u64, now_ms: u64) {
         let (Phase::Connecting, Some(handshake)) = (&self.phase, &mut self.handshake) else {
             return;
         };
         if handshake.is_resuming() || handshake.awaits_login() {
-            let (session, timeout_ms) = (handshake.request.session, handshake.renewed_ms);
+            let session = handshake.request.session;
+            let timeout_ms = handshake.renewed_ms.min(granted_ms);
             handshake.expect_requests(self.znodes.service());
             self.accept(session, timeout_ms, now_ms);
         }
