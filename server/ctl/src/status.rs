@@ -86,7 +86,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     let mut output = Output::stdout();
     match args.output.format {
         ListFormat::Plain | ListFormat::Table => output.write(table::table(&nodes).as_bytes())?,
-        ListFormat::Json => output.json(&nodes.iter().map(json::node).collect::<Value>())?,
+        ListFormat::Json => output.json(&json::nodes(&nodes).into())?,
     };
     require_any_response(&nodes)?;
     Ok(Exit::Done)
@@ -106,13 +106,12 @@ pub async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
     let cluster = connect.cluster()?;
     let client = cluster.client.with_timeout(connect.timeout.min(RESPONSE_TIMEOUT));
     let nodes = survey(&client, &cluster.endpoints).await;
-    let object = |node: &Node| {
-        let mut object = json::node(node);
+    let object = |(mut object, node): (Value, &Node)| {
         object["figures"] =
             node.figures.iter().map(|(name, value)| (name.clone(), Value::from(*value))).collect();
         object
     };
-    Ok(nodes.iter().map(object).collect())
+    Ok(json::nodes(&nodes).into_iter().zip(&nodes).map(object).collect())
 }
 
 fn no_response_failure(nodes: &[Node]) -> Failure {

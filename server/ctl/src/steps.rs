@@ -30,10 +30,11 @@ pub(crate) fn explain(failure: Failure) -> Failure {
         return failure;
     }
     // The certainty in the message is that of the last request alone.
-    let cause = failure.message.replace(&format!(" ({})", Certainty::NotDone), "");
+    let (alone, after_code) =
+        (format!(" ({})", Certainty::NotDone), format!(", {})", Certainty::NotDone));
+    let cause = failure.message.replace(&alone, "").replace(&after_code, ")");
     let message = format!("{}, but the command did not finish: {cause}", steps.join(", and "));
-    let advice = "those steps are not undone; check their result, and run the command again to \
-        finish it";
+    let advice = "check the result of those steps before you run the command again";
     let hint =
         failure.hint.as_ref().map_or_else(|| advice.to_owned(), |it| format!("{it}; {advice}"));
     Failure { message, ..failure }.hint(hint)

@@ -30,7 +30,7 @@ impl HealthReporter {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         conditions: Conditions,
     ) {
-        let own = own_health(cx.raft, cx.peers, conditions);
+        let own = own_health(cx.raft, cx.peers, conditions.local());
         self.sent.retain(|peer, (link, _)| cx.peers.link(*peer) == Some(*link));
         if self.sent.is_empty() && own == Health::default() {
             return;
@@ -72,6 +72,12 @@ pub(crate) fn cluster_report(
         report.conditions.insert(id, health.conditions);
         report.unreachable.extend(health.unreachable.iter().map(|peer| (id, peer.0)));
     }
+    // Only the leader's silence on a member means a link: another peer may not know that member yet.
+    let leader = raft.leader().map(|id| id.0).filter(|id| report.conditions.contains_key(id));
+    let witnesses = || leader.into_iter().chain([raft.id().0]);
+    let is_running = |id: &u64| witnesses().any(|it| !report.unreachable.contains(&(it, *id)));
+    let members = raft.peers().map(|peer| peer.id.0).chain([raft.id().0]);
+    report.running = members.filter(is_running).collect();
     report
 }
 
@@ -118,6 +124,21 @@ mod tests {
         node.peers.set_level(NodeId(3), Link(8), HEALTH_LEVEL - 1);
         assert_eq!(sent(node, reporter, 2).len(), 1);
         assert_eq!(sent(node, reporter, 0), [(2, Health::default())]);
+    }
+
+    #[test]
+    fn member_is_running_if_this_node_or_the_leader_has_a_link_to_it() {
+        let mut node = Fixture::follower();
+        let is_running = |node: &Fixture| {
+            let report =
+                cluster_report((&node.raft, &node.peers), &node.state.read(), Conditions(0));
+            report.running.contains(&3)
+        };
+        node.peers.lost(NodeId(3), LINK);
+        assert!(is_running(&node));
+        let health = Health { conditions: Conditions(0), unreachable: vec![NodeId(3)] };
+        node.peers.set_health(NodeId(2), LINK, health, Micros(5));
+        assert!(!is_running(&node));
     }
 
     #[test]

@@ -301,7 +301,7 @@ fn check_reachable(
             let since = broken_since(cx.peers, NodeId(one), NodeId(other));
             since.is_some_and(|since| cx.now.since(since) >= age_us_min)
         };
-        Election { voters: &voters, quorum, candidate: None }
+        Election { voters: &voters, quorum, candidates: &voters }
             .check(|id| is_up(NodeId(id)), is_broken)
     };
     check(0).map_err(|shortfall| {

@@ -574,7 +574,6 @@ async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Resul
     let (begun, mut target) = (Instant::now(), node);
     loop {
         let wanted = client.transfer(target).await?;
-        steps::record(format!("a leadership transfer to node {wanted} began"));
         target = Some(wanted);
         let requested_at = Instant::now();
         let members = wait(client, |members| {

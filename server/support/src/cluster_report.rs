@@ -10,7 +10,7 @@ use protocol::{MemberRole, NodeStatus, Stat};
 use serde_json::{Value, json};
 
 use crate::condition::{Condition, Conditions, Description};
-use crate::quorum::{Election, name_nodes};
+use crate::quorum::{Election, majority, name_nodes};
 
 /// The roles, indexed by the value of the statistic `member_ID`. `None` is a reserved ID.
 const ROLES: [Option<MemberRole>; 5] = [
@@ -30,6 +30,8 @@ pub struct ClusterReport {
     pub quorum: usize,
     /// Whether a reporting node is in contact with a leader.
     pub has_leader: bool,
+    /// The nodes that are known to be running.
+    pub running: BTreeSet<u64>,
     /// The conditions of each node that has reported.
     pub conditions: BTreeMap<u64, Conditions>,
     /// Each node that has reported, with each member to which it has no link.
@@ -65,6 +67,7 @@ impl ClusterReport {
             members: prefixed("member_").filter_map(member).collect(),
             quorum: stats.get("quorum").copied().map_or(0, number),
             has_leader: stats.get("has_leader") == Some(&1),
+            running: prefixed("running_").filter_map(|(node, _)| id(node)).collect(),
             conditions: prefixed("conditions_")
                 .filter_map(|(node, bits)| Some((id(node)?, Conditions(bits))))
                 .collect(),
@@ -81,6 +84,8 @@ impl ClusterReport {
             report.conditions.insert(status.node, conditions);
             let unreachable = status.peers.iter().filter(|peer| !peer.connected);
             report.unreachable.extend(unreachable.map(|peer| (status.node, peer.node)));
+            let connected = status.peers.iter().filter(|peer| peer.connected);
+            report.running.extend(connected.map(|peer| peer.node).chain([status.node]));
             report.has_leader = status.leader.is_some();
         }
         report
@@ -95,19 +100,21 @@ impl ClusterReport {
             self.unreachable.iter().map(|(from, to)| (format!("unreachable_{from}_{to}"), 1));
         let totals = [("quorum", self.quorum as u64), ("has_leader", self.has_leader.into())];
         let stats = totals.map(|(name, value)| (name.to_owned(), value)).into_iter();
-        let stats = stats.chain(members).chain(conditions).chain(links);
+        let running = self.running.iter().map(|id| (format!("running_{id}"), 1));
+        let stats = stats.chain(members).chain(running).chain(conditions).chain(links);
         stats.map(|(name, value)| Stat { name, value }).collect()
     }
 
-    /// Adds what another node knows. The members of `self` stay, unless it has none.
+    /// Adds what a node with an older state knows. The members and alarms of `self` stay.
     #[must_use]
     pub fn merged(mut self, other: ClusterReport) -> ClusterReport {
         if self.members.is_empty() {
             (self.members, self.quorum) = (other.members, other.quorum);
         }
         self.has_leader |= other.has_leader;
+        self.running.extend(other.running);
         for (node, conditions) in other.conditions {
-            self.conditions.entry(node).or_default().0 |= conditions.0;
+            self.conditions.entry(node).or_default().0 |= conditions.local().0;
         }
         self.unreachable.extend(other.unreachable);
         self
@@ -141,38 +148,44 @@ impl ClusterReport {
         self.warnings().into_iter().map(object).collect()
     }
 
-    /// Whether `node` has reported, or a node that has reported has a link to it.
-    fn is_running(&self, node: u64) -> bool {
-        self.conditions.keys().any(|reporter| !self.unreachable.contains(&(*reporter, node)))
-    }
-
     fn has(&self, node: u64, condition: Condition) -> bool {
         self.conditions.get(&node).is_some_and(|it| it.contains(condition))
     }
 
     fn quorum_warning(&self) -> Option<Warning> {
         let (voters, quorum) = (self.with_role(Some(MemberRole::Voter)), self.quorum);
+        // Until a removal has committed, the previous voters need a quorum too.
+        let leaving = self.with_role(Some(MemberRole::Leaving));
+        let previous = [&voters[..], &leaving].concat();
         let check_without = |stopped: Option<u64>| {
             let is_up = |id| {
-                Some(id) != stopped && self.is_running(id) && !self.has(id, Condition::Recovering)
+                Some(id) != stopped
+                    && self.running.contains(&id)
+                    && !self.has(id, Condition::Recovering)
             };
-            let election = Election { voters: &voters, quorum, candidate: None };
-            election.check(is_up, |one, other| self.is_broken(one, other))
+            let check = |voters: &[u64], quorum| {
+                let election = Election { voters, quorum, candidates: voters };
+                election.check(is_up, |one, other| self.is_broken(one, other)).map_err(|it| {
+                    format!("a leader needs {quorum} of {} voters, but {it}", voters.len())
+                })
+            };
+            check(&voters, quorum)?;
+            if leaving.is_empty() { Ok(()) } else { check(&previous, majority(previous.len())) }
         };
-        let needs = format!("a leader needs {quorum} of {} voters", voters.len());
         let (name, nodes, message) = match check_without(None) {
             _ if voters.is_empty() => return None,
             Err(shortfall) if !self.has_leader => {
                 return Some(Warning {
                     name: "quorum_lost",
                     nodes: Vec::new(),
-                    message: format!("the quorum is lost: {needs}, but {shortfall}"),
-                    remedy: "restart or reconnect those nodes; if they are lost for good, see \
-                        `holdfast member force-new-cluster --help`",
+                    message: format!("the quorum is lost: {shortfall}"),
+                    remedy: "first check whether those nodes still serve clients behind a network \
+                        partition, and otherwise restart them; only if they are lost for good, \
+                        see `holdfast member force-new-cluster --help`",
                 });
             }
             Err(shortfall) => {
-                let message = format!("no new leader could be elected: {needs}, but {shortfall}");
+                let message = format!("no new leader could be elected: {shortfall}");
                 ("quorum_at_risk", Vec::new(), message)
             }
             // Such a cluster tolerates no failure by design.
@@ -198,7 +211,7 @@ impl ClusterReport {
 
     fn link_warnings(&self) -> Vec<Warning> {
         let is_member = |id| self.members.is_empty() || self.members.contains_key(&id);
-        let is_relevant = |id| is_member(id) && self.is_running(id);
+        let is_relevant = |id| is_member(id) && self.running.contains(&id);
         let pairs =
             self.unreachable.iter().filter(|(from, to)| is_relevant(*from) && is_relevant(*to));
         let pairs: BTreeSet<_> = pairs.map(|(from, to)| (*from.min(to), *from.max(to))).collect();
@@ -247,6 +260,7 @@ mod tests {
             members: (1..=3).map(|id| (id, Some(MemberRole::Voter))).collect(),
             quorum: 2,
             has_leader: reporters.len() > 1,
+            running: reporters.iter().copied().collect(),
             conditions: reporters.iter().map(|id| (*id, Conditions::default())).collect(),
             unreachable: unreachable.iter().copied().collect(),
         }
@@ -265,7 +279,7 @@ mod tests {
             report.to_stats().into_iter().map(|it| (it.name, it.value)).collect();
         let text = stats.iter().map(|(name, value)| format!("{name}={value} "));
         let expected = "conditions_1=6 has_leader=0 member_1=0 member_2=0 member_3=2 member_4=4 \
-            quorum=2 unreachable_1_3=1 ";
+            quorum=2 running_1=1 unreachable_1_3=1 ";
         assert_eq!(text.collect::<Vec<_>>().concat(), expected);
         assert_eq!(ClusterReport::from_stats(&stats), report);
     }
@@ -276,8 +290,7 @@ mod tests {
         assert_eq!(names(&report(&[1, 2, 3], &[])), []);
         let expected = [("quorum_at_risk", vec![1]), ("broken_link", vec![2, 3])];
         assert_eq!(names(&report(&[1, 2, 3], &[(2, 3), (3, 2)])), expected);
-        // Node 2 knows from node 1 that node 3 is running.
-        assert_eq!(names(&report(&[1, 2], &[(2, 3)])), expected);
+        assert_eq!(names(&report(&[1, 2, 3], &[(3, 2)])), expected);
     }
 
     #[test]
@@ -286,6 +299,13 @@ mod tests {
         let lines = report(&[1], &[(1, 2), (1, 3)]).warning_lines();
         let lost = "warning: the quorum is lost: a leader needs 2 of 3 voters, but nodes 2, 3 are";
         assert!(lines.len() == 1 && lines[0].starts_with(lost), "{lines:?}");
+    }
+
+    #[test]
+    fn voters_before_an_unfinished_removal_need_a_quorum_too() {
+        let mut report = ClusterReport { has_leader: false, ..report(&[1, 2], &[]) };
+        report.members.insert(4, Some(MemberRole::Leaving));
+        assert_eq!(names(&report), [("quorum_lost", vec![])]);
     }
 
     #[test]
@@ -305,5 +325,8 @@ mod tests {
         let full = [Condition::OutOfSpace, Condition::NoSpaceAlarm];
         let merged = with(1, full).merged(with(3, full));
         assert_eq!(names(&merged), [("out_of_space", vec![1, 3]), ("nospace_alarm", vec![])]);
+        // Node 3 has yet to apply the end of the alarm.
+        let merged = report(&[1, 2, 3], &[]).merged(with(3, full));
+        assert_eq!(names(&merged), [("out_of_space", vec![3])]);
     }
 }

@@ -129,6 +129,11 @@ impl Condition {
         matches!(self, GrowthRefused | NoSpaceAlarm | CorruptAlarm | QuotaExceeded)
     }
 
+    /// Whether the condition is part of the replicated state, so that only the newest state counts.
+    pub fn is_replicated(self) -> bool {
+        matches!(self, Condition::NoSpaceAlarm | Condition::CorruptAlarm)
+    }
+
     /// Whether the condition sets the statistic `writes_refused`. Full memory refuses writes only on
     /// the leader, and a quota only those under it.
     pub fn refuses_writes(self) -> bool {
@@ -144,6 +149,13 @@ impl Conditions {
     /// Whether the set has `condition`.
     pub fn contains(self, condition: Condition) -> bool {
         self.0 >> (condition as u8) & 1 == 1
+    }
+
+    /// Returns the set without the [replicated](Condition::is_replicated) conditions.
+    #[must_use]
+    pub fn local(self) -> Conditions {
+        let replicated = Condition::ALL.into_iter().filter(|it| it.is_replicated());
+        Conditions(self.0 & !replicated.collect::<Conditions>().0)
     }
 
     /// Whether any of the conditions [refuses writes](Condition::refuses_writes).

@@ -10,8 +10,8 @@ pub struct Election<'a> {
     pub voters: &'a [u64],
     /// How many voters a leader needs, itself included, to be elected and to commit.
     pub quorum: usize,
-    /// The voter that must win; `None` if any may.
-    pub candidate: Option<u64>,
+    /// The voters of which one must win.
+    pub candidates: &'a [u64],
 }
 
 /// Why no leader could be elected.
@@ -40,8 +40,7 @@ impl Election<'_> {
             pairs.filter(|(one, other)| one < other && is_broken(*one, *other)).collect();
         let wins = |id: &u64| {
             let lost = broken.iter().filter(|(one, other)| one == id || other == id).count();
-            self.candidate.is_none_or(|candidate| candidate == *id)
-                && up.len() - lost >= self.quorum
+            self.candidates.contains(id) && up.len() - lost >= self.quorum
         };
         if up.iter().any(wins) {
             Ok(())
@@ -89,7 +88,8 @@ mod tests {
         down: &[u64],
         broken: &[(u64, u64)],
     ) -> Result<(), Shortfall> {
-        Election { voters, quorum: majority(voters.len()), candidate }
+        let candidates = if candidate.is_some() { candidate.as_slice() } else { voters };
+        Election { voters, quorum: majority(voters.len()), candidates }
             .check(|id| !down.contains(&id), |one, other| broken.contains(&(one, other)))
     }
 

@@ -3,10 +3,22 @@
 use serde_json::Value;
 use support::json::node_json;
 
-use super::survey::Node;
+use super::survey::{Node, cluster_report};
+
+/// Converts each node's status to a JSON object. All objects get the warnings of the whole cluster,
+/// because one node may see only its side of a partition.
+pub(super) fn nodes(nodes: &[Node]) -> Vec<Value> {
+    let warnings = cluster_report(nodes).warnings_json();
+    let object = |it| {
+        let mut object = node(it);
+        object["warnings"] = warnings.clone();
+        object
+    };
+    nodes.iter().map(object).collect()
+}
 
 /// Converts one node's status to a JSON object, and adds the node's replication lag.
-pub(super) fn node(node: &Node) -> Value {
+fn node(node: &Node) -> Value {
     let status = node.status.as_ref().map_err(|failure| failure.why.as_str());
     let mut object = node_json(node.id, &node.address, status, &node.figures);
     object["lag"] = Value::from(node.lag().map(|(entries, _)| entries));

@@ -78,13 +78,13 @@ pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
     nodes
 }
 
-/// Combines the reports of the nodes. The members are those of the node with the newest log.
+/// Combines the reports of the nodes. The members are those of the node with the newest state.
 pub(super) fn cluster_report(nodes: &[Node]) -> ClusterReport {
     let mut answers: Vec<_> =
         nodes.iter().filter_map(|node| Some((node.status.as_ref().ok()?, &node.figures))).collect();
-    answers.sort_by_key(|(status, _)| Reverse(status.commit_index));
+    answers.sort_by_key(|(status, _)| Reverse(status.applied_index));
     let reports = answers.into_iter().map(|(status, stats)| ClusterReport::of_node(status, stats));
-    reports.fold(ClusterReport::default(), ClusterReport::merged)
+    reports.reduce(ClusterReport::merged).unwrap_or_default()
 }
 
 async fn fetch_stats(client: &Client, nodes: &mut [Node]) {

@@ -67,7 +67,7 @@ fn check(
 ) -> Result<(), Shortfall> {
     let ids: Vec<u64> = voters.iter().map(|voter| voter.id).collect();
     let is_up = |id| voters.iter().any(|voter| voter.id == id && is_up(voter));
-    Election { voters: &ids, quorum, candidate: None }.check(is_up, |_, _| false)
+    Election { voters: &ids, quorum, candidates: &ids }.check(is_up, |_, _| false)
 }
 
 fn has_started(voter: &Member) -> bool {

@@ -113,14 +113,20 @@ fn shortfall(members: &Members, links: &ClusterReport, change: Change) -> Option
     };
     // The leader itself waits for a new voter, and for the target of a leadership transfer.
     let mut ids: Vec<u64> = voters.iter().map(|voter| voter.peer.node).collect();
-    let (awaited, candidate) = match change {
-        Change::Quorum(_) => (None, None),
+    let (awaited, candidates) = match change {
+        Change::Quorum(_) => (None, ids.clone()),
         Change::Vote(node) => {
             ids.push(node);
-            (Some(node), None)
+            (Some(node), ids.clone())
         }
-        Change::Transfer(target) => (target, target.filter(|node| ids.contains(node))),
+        Change::Transfer(target) => {
+            let may_lead = |id: &u64| *id != members.leader && target.is_none_or(|it| it == *id);
+            (target, ids.iter().copied().filter(may_lead).collect())
+        }
     };
+    if candidates.is_empty() {
+        return None;
+    }
     let is_up = |node| {
         awaited == Some(node)
             || member(members, node).is_some_and(|it| it.peer.connected && !it.in_doubt)
@@ -130,7 +136,8 @@ fn shortfall(members: &Members, links: &ClusterReport, change: Change) -> Option
     let is_broken =
         |one, other| is_connected(one) && is_connected(other) && links.is_broken(one, other);
     let quorum = usize::from(quorums.election.max(quorums.commit));
-    let found = Election { voters: &ids, quorum, candidate }.check(is_up, is_broken).err()?;
+    let found =
+        Election { voters: &ids, quorum, candidates: &candidates }.check(is_up, is_broken).err()?;
     Some(format!("{action}: electing a leader would need {quorum} of {count} voters, but {found}"))
 }
 
@@ -232,6 +239,7 @@ mod tests {
             |election| shortfall(&cluster(3, 3, election), &links, Change::Transfer(Some(2)));
         assert_eq!(found(0), None);
         assert!(found(3).unwrap().ends_with("node 2 is not connected to node 3"));
+        assert!(shortfall(&cluster(3, 3, 3), &links, Change::Transfer(None)).is_some());
     }
 
     #[test]
