@@ -103,6 +103,7 @@ REJECTED: list[tuple[Object, str]] = [
     ({"backup": {"store": {"endpiont": ""}}}, "endpiont"),
     ({"auth": {"jwt": {"keysConfigMap": "jwks"}}}, "needs auth.enabled"),
     ({"auth": {"enabled": True, "jwt": {"keysConfigMap": "jwks"}}}, "auth.jwt.issuer"),
+    ({"auth": {"enabled": True, "jwt": {"keysConfigMap": "jwks", "kubernetesKeys": {"enabled": True}}}}, "only one of"),
     ({"clusterId": "abc"}, "clusterId"),
     ({"config": {"peers": "1=a:1"}}, "config.peers"),
     ({"fullnameOverride": "r" * 41}, "at most 40"),
@@ -238,6 +239,20 @@ def jwt_keys(objects: dict[str, Object]) -> None:
     passed("the nodes get the keys of auth.jwt.keysConfigMap")
 
 
+def jwt_key_refresh() -> None:
+    """Regression: the keys were fixed, so the issuer's first rotation locked out every client."""
+    objects = render({"auth": {"enabled": True, "jwt": {"issuer": "https://issuer.example.org", "kubernetesKeys": {"enabled": True}}}})
+    spec = objects["StatefulSet/holdfast"]["spec"]["template"]["spec"]
+    [node, sidecar], [first] = spec["containers"], spec["initContainers"]
+    mounts = {mount["name"]: mount["mountPath"] for mount in node["volumeMounts"]}
+    require(node_variables(objects).get("HOLDFAST_JWT_KEYS") == f"{mounts['jwt']}/keys", "the nodes do not get the fetched keys")
+    require("jwt-api" not in mounts, "a node gets the pod's service-account token")
+    for container in (first, sidecar):
+        require({"name": "jwt", "mountPath": "/jwt"} in container["volumeMounts"], f"{container['name']} cannot write the keys")
+        run("sh", "-n", stdin=container["command"][-1])
+    passed("auth.jwt.kubernetesKeys fetches the keys before a node starts, and refreshes them")
+
+
 def agents() -> None:
     deployment = render(VALUE_SETS["minimal"])["Deployment/holdfast-backup"]["spec"]
     require(deployment.get("strategy", {}).get("rollingUpdate", {}).get("maxSurge") == 0, "two pods would need one claim")
@@ -336,6 +351,7 @@ def check() -> None:
     encryption(everything)
     revocation(everything)
     jwt_keys(everything)
+    jwt_key_refresh()
     diagnostics(everything)
     agents()
     monitoring(everything)

@@ -87,6 +87,12 @@ auth:
   jwt:
     # A ConfigMap whose key `keys` holds the issuer's public keys, as PEM or JWKS. The nodes reload it.
     keysConfigMap: ""
+    # Instead of a ConfigMap: a sidecar that fetches the keys of this Kubernetes cluster's service accounts every 20 s.
+    kubernetesKeys:
+      enabled: false
+      # Any image with `sh` and `curl`.
+      image: curlimages/curl:8.11.1
+      resources: {requests: {cpu: 5m, memory: 16Mi}, limits: {memory: 64Mi}}
     issuer: ""
     audience: holdfast
     userClaim: sub

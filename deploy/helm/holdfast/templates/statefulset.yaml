@@ -5,8 +5,13 @@
 {{- $saslUsers := and .Values.zookeeper.enabled .Values.zookeeper.saslUsersSecret -}}
 {{- /* An upgrade with --reuse-values may lack auth.jwt. */ -}}
 {{- $jwt := .Values.auth.jwt | default dict -}}
-{{- if and $jwt.keysConfigMap (not .Values.auth.enabled) -}}
-{{- fail "auth.jwt.keysConfigMap needs auth.enabled, because a JWT must name a user" -}}
+{{- $fetchesKeys := ($jwt.kubernetesKeys | default dict).enabled -}}
+{{- $hasJwt := or $jwt.keysConfigMap $fetchesKeys -}}
+{{- if and $hasJwt (not .Values.auth.enabled) -}}
+{{- fail "auth.jwt needs auth.enabled, because a JWT must name a user" -}}
+{{- end -}}
+{{- if and $jwt.keysConfigMap $fetchesKeys -}}
+{{- fail "set only one of auth.jwt.keysConfigMap and auth.jwt.kubernetesKeys.enabled" -}}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -59,9 +64,14 @@ spec:
         - {{ merge (deepCopy .) (pick $apart "labelSelector") | toYaml | indent 10 | trim }}
         {{- end }}
       {{- end }}
-      {{- with .Values.extraInitContainers }}
+      {{- if or $fetchesKeys .Values.extraInitContainers }}
       initContainers:
+        {{- if $fetchesKeys }}
+        {{- include "holdfast.jwtKeysContainer" (list . "fetch-jwt-keys" "until fetch; do sleep 2; done") | nindent 8 }}
+        {{- end }}
+        {{- with .Values.extraInitContainers }}
         {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- end }}
       containers:
         - name: holdfast
@@ -103,9 +113,9 @@ spec:
             # A new cluster has no users. It admits only root until the Job has enabled authentication.
             - {name: HOLDFAST_INITIAL_ADMIN, value: root}
             {{- end }}
-            {{- if $jwt.keysConfigMap }}
+            {{- if $hasJwt }}
             - {name: HOLDFAST_JWT_KEYS, value: /etc/holdfast/jwt/keys}
-            - {name: HOLDFAST_JWT_ISSUER, value: {{ required "auth.jwt.keysConfigMap needs auth.jwt.issuer" $jwt.issuer | quote }}}
+            - {name: HOLDFAST_JWT_ISSUER, value: {{ required "logins with JWTs need auth.jwt.issuer" $jwt.issuer | quote }}}
             - {name: HOLDFAST_JWT_AUDIENCE, value: {{ $jwt.audience | default "holdfast" | quote }}}
             - {name: HOLDFAST_JWT_USER_CLAIM, value: {{ $jwt.userClaim | default "sub" | quote }}}
             {{- end }}
@@ -183,12 +193,15 @@ spec:
             {{- if $saslUsers }}
             - {name: sasl, mountPath: /etc/holdfast/sasl, readOnly: true}
             {{- end }}
-            {{- if $jwt.keysConfigMap }}
+            {{- if $hasJwt }}
             - {name: jwt, mountPath: /etc/holdfast/jwt, readOnly: true}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+        {{- if $fetchesKeys }}
+        {{- include "holdfast.jwtKeysContainer" (list . "refresh-jwt-keys" "while true; do sleep 20 & wait; fetch; done") | nindent 8 }}
+        {{- end }}
         {{- with .Values.extraContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -213,6 +226,16 @@ spec:
         {{- with $jwt.keysConfigMap }}
         - name: jwt
           configMap: {name: {{ . }}}
+        {{- end }}
+        {{- if $fetchesKeys }}
+        - name: jwt
+          emptyDir: {}
+        # Only the containers that fetch the keys get the pod's service-account token.
+        - name: jwt-api
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
