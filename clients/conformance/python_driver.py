@@ -137,6 +137,8 @@ class Driver:
     async def do_connect(self, _: None, request: Json) -> None:
         if "password_file" in request:
             os.environ["HOLDFAST_PASSWORD_FILE"] = request["password_file"]
+        if "token_file" in request:
+            os.environ["HOLDFAST_TOKEN_FILE"] = request["token_file"]
         options = pick(request, "timeout", "cacert", "read_from", "user", "password")
         self._handles[request["as"]] = self._client(request["endpoints"], **options)
 

@@ -133,6 +133,9 @@ fn connect(request: &Value) -> Result<Object> {
             None => text(&request["password"]).to_owned(),
         };
         options.login = Some(Login::Password { user: user.to_owned(), password });
+    } else if let Some(file) = request["token_file"].as_str() {
+        let file = options.login_file.insert(file.into());
+        options.login = Some(Login::Token(secret_in(file).expect("the token file is readable")));
     }
     Client::connect(&endpoints, options).map(Object::Client)
 }

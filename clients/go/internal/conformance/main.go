@@ -30,6 +30,7 @@ type request struct {
 
 	User, Password string
 	PasswordFile   string `json:"password_file"`
+	TokenFile      string `json:"token_file"`
 
 	Key, Name, Lock string
 	Prefix, Value   *string
@@ -136,7 +137,7 @@ func (d *driver) execute(ctx context.Context, r request) (any, error) {
 
 func (d *driver) connect(r request) (err error) {
 	config := holdfast.Config{Endpoints: r.Endpoints, Timeout: r.Timeout.duration(), ReadFromEndpoints: r.ReadFrom == "endpoints"}
-	config.User, config.Password, config.PasswordFile = r.User, r.Password, r.PasswordFile
+	config.User, config.Password, config.PasswordFile, config.TokenFile = r.User, r.Password, r.PasswordFile, r.TokenFile
 	if r.CACert != "" {
 		if config.TLS, err = holdfast.LoadTLS(r.CACert, "", ""); err != nil {
 			return err
