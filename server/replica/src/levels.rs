@@ -8,6 +8,7 @@
 //! supports only lower levels exits.
 
 use std::borrow::Cow;
+use std::sync::atomic::Ordering;
 
 use engine::disk::Disk;
 use protocol::ErrorCode;
@@ -18,7 +19,11 @@ use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
+use crate::published::Signals;
 use crate::timing::PROPOSAL_RETRY_US;
+
+/// The reachable feature level while a node cannot tell it.
+const UNKNOWN_LEVEL: u16 = u16::MAX;
 
 /// Tracks the cluster's feature level (format version), and raises it once all members support a
 /// higher one.
@@ -114,21 +119,22 @@ impl FeatureLevels {
         level: u16,
         is_replaying: bool,
     ) -> Option<protocol::Error> {
-        if self.reached < level && cx.state.read().level() < level {
-            if is_replaying {
-                let message =
-                    "this node has just started and does not know the cluster's feature level yet";
-                return Some(protocol::Error::not_done(ErrorCode::Unavailable, message));
-            }
-            if self.common_level(cx) >= level {
-                let message = "the cluster is raising its feature level";
-                return Some(protocol::Error::not_done(ErrorCode::Unavailable, message));
-            }
-            let message = "a member runs a release that does not support this request; upgrade \
-                all members first";
-            return Some(protocol::Error::not_done(ErrorCode::UpgradePending, message));
+        (self.reached < level && cx.state.read().level() < level)
+            .then(|| missing_level(level, self.reachable(cx, is_replaying)))
+    }
+
+    /// Lets client connections apply the rule of [`FeatureLevels::rejection`] to reads and watches.
+    pub(crate) fn publish(
+        &self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        is_replaying: bool,
+        signals: &Signals,
+    ) {
+        // Without a leader, a write would get a retryable error before its level is checked.
+        let level = self.reachable(cx, is_replaying || cx.raft.leader().is_none());
+        if signals.reachable_level.load(Ordering::Relaxed) != level {
+            signals.reachable_level.store(level, Ordering::Relaxed);
         }
-        None
     }
 
     /// Removes the credential from a command if the cluster's feature level does not allow
@@ -138,6 +144,17 @@ impl FeatureLevels {
             Cow::Borrowed(command)
         } else {
             strip_credential(command)
+        }
+    }
+
+    /// The highest feature level that the cluster may reach without an upgrade.
+    fn reachable(&self, cx: &Context<'_, impl Disk, impl Outbox>, is_starting: bool) -> u16 {
+        if is_starting {
+            UNKNOWN_LEVEL
+        } else if self.reached >= self.supported {
+            self.reached
+        } else {
+            self.common_level(cx).max(self.reported).max(self.reached)
         }
     }
 
@@ -154,6 +171,30 @@ impl FeatureLevels {
         let members = cx.raft.membership().members().into_iter().map(supported);
         members.min().unwrap_or(FIRST_LEVEL)
     }
+}
+
+impl Signals {
+    /// Returns the error for a request that needs feature level `level`, which this node's state
+    /// has not reached.
+    pub fn missing_level(&self, level: u16) -> protocol::Error {
+        missing_level(level, self.reachable_level.load(Ordering::Relaxed))
+    }
+}
+
+/// Returns the error for a request that needs a feature level that is not in effect. It is final
+/// only if `level` exceeds the `reachable` one.
+fn missing_level(level: u16, reachable: u16) -> protocol::Error {
+    let (code, message) = if reachable == UNKNOWN_LEVEL {
+        let message = "this node does not know the cluster's feature level yet";
+        (ErrorCode::Unavailable, message)
+    } else if reachable >= level {
+        (ErrorCode::Unavailable, "the cluster is raising its feature level")
+    } else {
+        let message = "a member runs a release that does not support this request; upgrade all \
+            members first";
+        (ErrorCode::UpgradePending, message)
+    };
+    protocol::Error::not_done(code, message)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! closed.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use raft::{LogId, Raft};
 use state::State;
@@ -42,6 +42,9 @@ pub struct Signals {
     pub permissions_version: Arc<AtomicU64>,
     /// Whether the cluster metadata contains an alarm.
     pub has_alarm: Arc<AtomicBool>,
+    /// The highest feature level that the cluster may reach without an upgrade. `u16::MAX` while
+    /// this node cannot tell.
+    pub reachable_level: Arc<AtomicU16>,
 }
 
 impl Signals {
@@ -74,6 +77,7 @@ impl Published {
             fresh_until: Arc::new(u64::MAX.into()),
             time_ms,
             has_alarm: Arc::new(state.metadata().has_alarm().into()),
+            reachable_level: Arc::new(u16::MAX.into()),
             ..Signals::default()
         };
         Published {

@@ -50,6 +50,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.tick();
         }
         self.levels.check(&mut context!(self), self.clock.timestamp_ms())?;
+        self.levels.publish(&context!(self), self.applier.is_replaying(), self.published.signals());
         self.expire_keys();
         self.propose_entry();
         self.reads.request(|token| self.raft.read(token));

@@ -133,9 +133,7 @@ impl Users {
     /// had no effect because users or roles have changed since it was planned.
     async fn commit(&self, operations: Vec<Operation>) -> Result<Option<u64>, Error> {
         if self.service.replica.read_state().level() < LEASE_LEVEL {
-            let message = "a member runs a release that does not support this request; upgrade \
-                all members first";
-            return Err(Error::not_done(ErrorCode::UpgradePending, message));
+            return Err(self.service.replica.signals.missing_level(LEASE_LEVEL));
         }
         let mut connection = self.identity.connect(&self.service);
         match connection.call(Request::Transaction { origin: Origin::NONE, operations }).await {

@@ -170,7 +170,7 @@ impl<S: ReplySink> Dispatcher<S> {
             return Err(shutting_down());
         }
         if !has_history {
-            return Err(revision_error(&RevisionError::NoHistory));
+            return Err(self.service.no_history());
         }
         if self.cursors.stream(pending.id).is_some() {
             let message = format!("watch stream {} is already open", pending.id);
@@ -496,7 +496,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 let reply_to = self.register(Slot::Watches(vec![key]));
                 self.inputs.push(Input::AwaitHistory { reply_to, revision });
             }
-            Err(error) => self.interrupt_watch(key, error),
+            Err(error) => self.interrupt_watch(key, self.service.explain_history(error)),
         }
     }
 

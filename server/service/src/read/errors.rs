@@ -26,6 +26,7 @@ pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
     Error::new(ErrorCode::Compacted, Certainty::Done, message)
 }
 
+/// Converts to the client's error. A missing history needs `Service::explain_history` afterwards.
 pub(crate) fn revision_error(error: &RevisionError) -> Error {
     let code = match error {
         RevisionError::Future { .. } => ErrorCode::FutureRevision,

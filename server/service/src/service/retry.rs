@@ -8,6 +8,7 @@ use std::time::Duration;
 use protocol::{Certainty, Consistency, Error, ErrorCode};
 use raft::Micros;
 use replica::Availability;
+use state::HISTORY_LEVEL;
 use tokio::time::{Instant, sleep};
 
 use crate::api::lease::LeaseOp;
@@ -120,6 +121,18 @@ impl Service {
         Retry::new(false).run(self, || async { self.require_history() }).await.ok();
     }
 
+    /// Returns the error for a request that needs the history before it has begun. A write that
+    /// needs the same feature level gets the same error.
+    pub(crate) fn no_history(&self) -> Error {
+        self.replica.signals.missing_level(HISTORY_LEVEL)
+    }
+
+    /// Replaces the error of a read that has found no history. The state alone does not tell
+    /// whether the history is about to begin.
+    pub(crate) fn explain_history(&self, error: Error) -> Error {
+        if error.code == ErrorCode::UpgradePending { self.no_history() } else { error }
+    }
+
     fn require_history(&self) -> Result<(), Error> {
         if self.has_history() {
             return Ok(());
@@ -127,7 +140,7 @@ impl Service {
         let code = match self.availability() {
             Availability::Stopping => return Err(Availability::Stopping.error()),
             Availability::Leaderless => ErrorCode::Unavailable,
-            _ if self.has_leader() => ErrorCode::UpgradePending,
+            _ if self.has_leader() => self.no_history().code,
             Availability::Serving
             | Availability::Restoring
             | Availability::Starting

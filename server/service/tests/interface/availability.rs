@@ -1,7 +1,7 @@
 //! A node that falls behind sends its clients elsewhere, and a slow cluster keeps them.
 
 use engine::disk::simulated::SimFaults;
-use protocol::{KeyRange, Watch};
+use protocol::{ErrorCode, KeyRange, Limits, Watch};
 use raft::Micros;
 use service::authenticator::Caller;
 use service::simulated::Cluster;
@@ -186,5 +186,35 @@ fn zookeeper_connection_outlasts_a_third_of_its_timeout_without_a_leader() {
         cluster.run_until(|_| waiting.session.is_ended().then_some(()));
         let ms = cluster.now_ms() - start_ms;
         assert!((timeout_ms / 3..timeout_ms / 3 + 1_000).contains(&ms), "{ms} ms");
+    }
+}
+
+/// Regression: a watch between the first election and the first raise of the feature level got the
+/// final error `UpgradePending`.
+#[test]
+fn new_cluster_never_asks_a_watch_for_an_upgrade() {
+    for nodes in [1, 3] {
+        let mut cluster = Cluster::before_election(nodes, Limits::default());
+        let mut clients: Vec<Client> = (1..=nodes).map(|id| Client::of(&cluster, id)).collect();
+        let mut open = vec![0; clients.len()];
+        cluster.run_until(|cluster| {
+            for (client, open) in clients.iter_mut().zip(&mut open) {
+                if *open == 0 {
+                    for policy in [WatchPolicy::Native, WatchPolicy::Local] {
+                        client.submit(Op::Watch(Watch::new(KeyRange::prefix("key")), policy));
+                        *open += 1;
+                    }
+                }
+                while let Some(output) = client.dispatcher.poll() {
+                    if let Output::Reply { result: Err(error), .. }
+                    | Output::WatchFailed { error, .. } = output
+                    {
+                        assert_ne!(error.code, ErrorCode::UpgradePending, "{error}");
+                        *open -= 1;
+                    }
+                }
+            }
+            (1..=nodes).all(|id| cluster.service(id).has_history()).then_some(())
+        });
     }
 }
