@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// The most bytes that are read for a password.
 pub const SECRET_BYTES_MAX: u64 = 2_048;
 /// More than fits in a handshake, so that a node refuses an oversized token with a clear error.
-const TOKEN_BYTES_MAX: u64 = 16 << 10;
+const TOKEN_BYTES_MAX: u64 = 32 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Converts two bytes to a UTF-16 code unit.

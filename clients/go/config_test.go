@@ -29,7 +29,7 @@ func TestInvalidConfigurationNamesTheProblem(t *testing.T) {
 		"not a regular file": {Endpoints: valid, TokenFile: t.TempDir()},
 		"is empty":           {Endpoints: valid, TokenFile: file("\r\ntoken")},
 		"not UTF-8":          {Endpoints: valid, TokenFile: file("t\x00o\x00")},
-		"exceeds":            {Endpoints: valid, TokenFile: file(strings.Repeat("t", 5000))},
+		"exceeds":            {Endpoints: valid, TokenFile: file(strings.Repeat("t", 20000))},
 	} {
 		_, err := New(config)
 		if wantError(t, err, ErrBadRequest, NotDone); err != nil && !strings.Contains(err.Error(), problem) {

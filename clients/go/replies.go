@@ -15,7 +15,7 @@ import (
 
 // Limits of the protocol.
 const (
-	handshakeBytesMax = 4096
+	handshakeBytesMax = 16 << 10
 	keyBytesMax       = 4096
 	valueBytesMax     = 8 << 20
 	pageBytesMax      = 1 << 20

@@ -4,9 +4,9 @@
 //! little-endian. `docs/reference/protocol.md` is the specification for client implementers.
 //!
 //! A connection starts with a handshake: the client sends a [`Hello`], and the server responds with
-//! a [`Welcome`] or an [`Error`]. Handshake frames are limited to [`HANDSHAKE_BODY_BYTES_MAX`]. The
-//! client then pipelines [`Request`]s. Each gets exactly one [`Response`] with the same request ID,
-//! and responses may arrive in any order.
+//! a [`Welcome`] or an [`Error`]. These frames are limited to [`HELLO_BODY_BYTES_MAX`] and
+//! [`HANDSHAKE_BODY_BYTES_MAX`]. The client then pipelines [`Request`]s. Each gets exactly one
+//! [`Response`] with the same request ID, and responses may arrive in any order.
 //!
 //! ```
 //! use bytes::{Bytes, BytesMut};
@@ -71,12 +71,13 @@ pub use handshake::{Hello, Welcome};
 pub use item::{Item, ItemRef, RangeItem};
 pub use lifetime::{Expiry, Lifetime};
 pub use limits::{
-    FRAME_SLACK_BYTES, HANDSHAKE_BODY_BYTES_MAX, KEY_BYTES_MAX, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN,
-    LABEL_BYTES_MAX, Limits, PASSED_BODY_BYTES_MAX, RANGE_PAGE_BYTES_MAX, SEQUENTIAL_DIGITS,
-    SEQUENTIAL_VALUE_BYTES_MAX, SESSION_TTL_MS_DEFAULT, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN,
-    SESSION_WINDOW, TRANSACTION_BRANCHES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_OPERATIONS_MAX,
-    TRANSACTION_ORDERED_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
-    VALUE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT,
+    FRAME_SLACK_BYTES, HANDSHAKE_BODY_BYTES_MAX, HELLO_BODY_BYTES_MAX, KEY_BYTES_MAX,
+    KEY_TTL_MS_MAX, KEY_TTL_MS_MIN, LABEL_BYTES_MAX, Limits, PASSED_BODY_BYTES_MAX,
+    RANGE_PAGE_BYTES_MAX, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, SESSION_TTL_MS_DEFAULT,
+    SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, TRANSACTION_BRANCHES_MAX,
+    TRANSACTION_KEYS_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
+    TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX, VALUE_BYTES_MAX,
+    VALUE_BYTES_MAX_DEFAULT,
 };
 pub use lock::{
     LOCK_CLAIMS_SHOWN_MAX, LOCK_DELAY_MS_MAX, LOCK_HOLDERS_MAX, LOCK_SET_MAX, LockClaimant,

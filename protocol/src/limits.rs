@@ -12,8 +12,13 @@ pub const VALUE_BYTES_MAX_DEFAULT: usize = 1024 * 1024;
 /// The maximum length of a client name or session label, in bytes.
 pub const LABEL_BYTES_MAX: usize = 255;
 
-/// The maximum size of a frame body during the handshake, in either direction, in bytes.
+/// The maximum size of the body of the server's handshake response, in bytes. Before release 0.1.6,
+/// servers also limit the client's handshake message to this size.
 pub const HANDSHAKE_BODY_BYTES_MAX: u32 = 4 * 1024;
+
+/// The maximum size of the body of the client's handshake message, in bytes. It has room for a JWT
+/// with 200 group IDs.
+pub const HELLO_BODY_BYTES_MAX: u32 = 16 * 1024;
 
 /// The maximum size of a request body that a server skips, in bytes. If a request is too large but
 /// within this size, the server rejects only that request. A larger body closes the connection.

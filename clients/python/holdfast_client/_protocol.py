@@ -15,7 +15,7 @@ from .errors import Code
 VERSION_MIN = 1
 VERSION_MAX = 9
 
-HANDSHAKE_BYTES_MAX = 4096
+HANDSHAKE_BYTES_MAX = 16 << 10
 """The limit on a message body until the handshake is complete."""
 FIELDS_BYTES = 4096
 """The allowance in a message body for fields other than keys and values."""

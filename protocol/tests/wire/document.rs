@@ -174,8 +174,9 @@ fn documented_limits_match_code() {
     let document = document();
     let limits = protocol::Limits::default();
     for (row, number) in [
-        ("body of a frame before the handshake", u64::from(protocol::HANDSHAKE_BODY_BYTES_MAX)),
-        ("body of a request after it", protocol::FRAME_SLACK_BYTES as u64),
+        ("body of the hello", u64::from(protocol::HELLO_BODY_BYTES_MAX)),
+        ("body of the reply to the hello", u64::from(protocol::HANDSHAKE_BODY_BYTES_MAX)),
+        ("body of a request after the handshake", protocol::FRAME_SLACK_BYTES as u64),
         (
             "body of a reply after it",
             (protocol::RANGE_PAGE_BYTES_MAX + protocol::FRAME_SLACK_BYTES) as u64,

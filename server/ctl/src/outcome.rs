@@ -148,7 +148,7 @@ fn hint_of(error: &Error) -> Option<&'static str> {
         // Only a node reports this code, and a login is the only part of a handshake that can grow.
         ErrorCode::BadFrame => Some(
             "if you log in with a JWT, request one with fewer claims, because a handshake holds at \
-             most 4 KiB; otherwise check that the node runs this release",
+             most 16 KiB; otherwise check that the node runs this release",
         ),
         ErrorCode::Unauthenticated => Some(AUTH_HINT),
         ErrorCode::PermissionDenied => Some(
@@ -219,7 +219,7 @@ mod tests {
     /// Regression: the hint for a JWT that exceeded the handshake's limit blamed the endpoint.
     #[test]
     fn oversized_handshake_suggests_a_smaller_jwt() {
-        let max = protocol::HANDSHAKE_BODY_BYTES_MAX;
+        let max = protocol::HELLO_BODY_BYTES_MAX;
         let refusal = protocol::FrameError::TooLong { length: max + 1, max };
         let hint = Failure::from(Error::Refused(refusal.into())).hint.unwrap();
         assert!(hint.contains("JWT") && hint.contains(&format!("{} KiB", max >> 10)), "{hint}");

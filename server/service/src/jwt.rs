@@ -39,7 +39,7 @@ mod tests;
 mod token;
 
 /// The size limit of a token. A native client's token must also fit in its handshake.
-pub const JWT_BYTES_MAX: usize = 4_096;
+pub const JWT_BYTES_MAX: usize = 14 << 10;
 /// How long after a token's expiry, or the removal of a key, a refusal has a retryable code.
 const RENEWAL_GRACE_MS: u64 = 60_000;
 /// The number of verified tokens above which those without a connection are forgotten.

@@ -8,7 +8,7 @@ use std::task::{Context, Waker};
 
 use bytes::BytesMut;
 use protocol::{
-    Error, ErrorCode, HANDSHAKE_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
+    Error, ErrorCode, HELLO_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
 };
 use raft::Micros;
 use replica::{Answer, ClientId, Outbox, ReplyTo};
@@ -98,7 +98,7 @@ impl Connections {
     /// Responds to the client's hello once it is complete.
     fn greet(&mut self, id: ConnId, serving: Option<&Arc<Service>>, network: &mut Network) {
         let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
-        let first = frame::decode_request(&mut conn.greeting, HANDSHAKE_BODY_BYTES_MAX);
+        let first = frame::decode_request(&mut conn.greeting, HELLO_BODY_BYTES_MAX);
         let Some(first) = first.transpose() else { return };
         let starting = || Error::not_done(ErrorCode::Unavailable, "this node is starting");
         let mut output = BytesMut::new();

@@ -207,7 +207,7 @@ fn invalid_token_gets_a_final_error_that_quotes_no_part_of_it() {
         ("issuer", with("iss", None)),
         ("no user name", with("sub", Some(json!("")))),
         ("no user name", with("sub", Some(json!(["root"])))),
-        ("4096 bytes", with("groups", Some(json!("g".repeat(4_000))))),
+        ("14336 bytes", with("groups", Some(json!("g".repeat(11_000))))),
         ("crit", encode(&critical, &claims("ann", NOW_S + 1), |_| Vec::new())),
         ("three parts", format!("{valid}.part-four.part-five")),
         ("header is not", format!("%{valid}")),

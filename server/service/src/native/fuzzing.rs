@@ -197,7 +197,7 @@ impl Server {
     ) -> Option<Connection> {
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         let first = loop {
-            match frame::decode_request(&mut input, HANDSHAKE_BODY_BYTES_MAX).transpose() {
+            match frame::decode_request(&mut input, protocol::HELLO_BODY_BYTES_MAX).transpose() {
                 Some(first) => break first,
                 None if client.stream.is_empty() => return None,
                 None => input.unsplit(client.send(next_chunk())),

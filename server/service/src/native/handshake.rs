@@ -3,9 +3,7 @@
 use std::io;
 
 use bytes::BytesMut;
-use protocol::{
-    Error, ErrorCode, Frame, FrameError, HANDSHAKE_BODY_BYTES_MAX, Hello, Welcome, frame,
-};
+use protocol::{Error, ErrorCode, Frame, FrameError, HELLO_BODY_BYTES_MAX, Hello, Welcome, frame};
 use tls::{Arrival, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -90,7 +88,7 @@ pub(super) async fn read_small_frame(
     input: &mut BytesMut,
 ) -> io::Result<Option<FirstFrame>> {
     loop {
-        let frame = frame::decode_request(input, HANDSHAKE_BODY_BYTES_MAX).transpose();
+        let frame = frame::decode_request(input, HELLO_BODY_BYTES_MAX).transpose();
         if frame.is_some() || stream.read_buf(input).await? == 0 {
             return Ok(frame);
         }

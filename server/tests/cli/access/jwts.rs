@@ -85,9 +85,12 @@ fn every_port_admits_only_valid_jwts_and_no_output_contains_one() {
     let mut tokens = issuer.invalid_tokens(USER, now_s()).to_vec();
     tokens.push(("user admin does not exist", issuer.token("admin", now_s() + 3_600)));
     tokens.push(("malformed", "eyJhbGciOi-truncated".to_owned()));
-    tokens.push(("token must fit in the handshake", padded(4_000)));
-    tokens.extend([("", padded(0)), ("", padded(2_500))]);
-    let mut output = String::new();
+    tokens.push(("exceeds the limit of 14336 bytes", padded(11_000)));
+    // Regression: a token with the 200 group IDs that Entra ID includes was too large.
+    tokens.extend([("", padded(0)), ("", padded(200 * 39))]);
+    node.files().write("token", padded(13_000));
+    let get = node.run(&[&LOGIN[..], &["get", "key"]].concat());
+    let mut output = get.expect(1, &["token must fit in the handshake"]).stderr.clone();
     for (error, token) in &tokens {
         node.files().write("token", token);
         let get = node.run(&[&LOGIN[..], &["get", "key"]].concat());
