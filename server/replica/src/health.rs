@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use engine::disk::Disk;
-use raft::{Lane, Link, Micros, NodeId, Raft};
+use raft::{Lane, Link, NodeId, Raft};
 use state::{HEALTH_LEVEL, MetadataKind, State};
 use support::cluster_report::ClusterReport;
 use support::condition::Conditions;
@@ -81,14 +81,6 @@ pub(crate) fn cluster_report(
     report
 }
 
-/// If one of two peers reports that it has no link to the other, returns when that report arrived.
-pub(crate) fn broken_since(peers: &Peers, one: NodeId, other: NodeId) -> Option<Micros> {
-    let since = |(from, to)| {
-        peers.health(from).filter(|(health, _)| health.unreachable.contains(&to)).map(|it| it.1)
-    };
-    [(one, other), (other, one)].into_iter().filter_map(since).min()
-}
-
 fn own_health(raft: &Raft, peers: &Peers, conditions: Conditions) -> Health {
     let unreachable = raft.peers().map(|peer| peer.id).filter(|id| peers.link(*id).is_none());
     Health { conditions, unreachable: unreachable.collect() }
@@ -96,6 +88,8 @@ fn own_health(raft: &Raft, peers: &Peers, conditions: Conditions) -> Health {
 
 #[cfg(test)]
 mod tests {
+    use raft::Micros;
+
     use super::*;
     use crate::simulated::member;
     use crate::testing::{Fixture, LINK};
@@ -149,10 +143,10 @@ mod tests {
         let report = |node: &Fixture| {
             cluster_report((&node.raft, &node.peers), &node.state.read(), Conditions(0))
         };
-        assert_eq!(broken_since(&node.peers, NodeId(3), NodeId(2)), Some(Micros(5)));
+        assert_eq!(node.peers.broken_since(NodeId(3), NodeId(2)), Some(Micros(5)));
         assert!(report(&node).is_broken(3, 2) && report(&node).conditions[&2] == Conditions(2));
         node.peers.up(member(2), None, Link(7), String::new());
-        assert_eq!(broken_since(&node.peers, NodeId(3), NodeId(2)), None);
+        assert_eq!(node.peers.broken_since(NodeId(3), NodeId(2)), None);
         assert!(!report(&node).is_broken(3, 2) && !report(&node).conditions.contains_key(&2));
     }
 }

@@ -17,7 +17,6 @@ use support::quorum::{Election, Shortfall};
 use self::changes::{keep_removed, next_membership, waiting};
 use crate::context::Context;
 use crate::error::ReplicaError;
-use crate::health::broken_since;
 use crate::input::{Answer, MembersRequest, Outbox};
 use crate::membership::{KnownNodes, Member, MemberTable};
 use crate::peers::Peers;
@@ -298,7 +297,7 @@ fn check_reachable(
     };
     let check = |age_us_min| {
         let is_broken = |one, other| {
-            let since = broken_since(cx.peers, NodeId(one), NodeId(other));
+            let since = cx.peers.broken_since(NodeId(one), NodeId(other));
             since.is_some_and(|since| cx.now.since(since) >= age_us_min)
         };
         Election { voters: &voters, quorum, candidates: &voters }

@@ -189,6 +189,15 @@ impl Peers {
         (self.link(peer) == Some(*link)).then_some((health, *arrived))
     }
 
+    /// If one of two peers reports that it has no link to the other, returns when that report
+    /// arrived.
+    pub(crate) fn broken_since(&self, one: NodeId, other: NodeId) -> Option<Micros> {
+        let since = |(from, to)| {
+            self.health(from).filter(|(health, _)| health.unreachable.contains(&to)).map(|it| it.1)
+        };
+        [(one, other), (other, one)].into_iter().filter_map(since).min()
+    }
+
     /// Whether the most recent request for copies of corrupt log entries got an empty response.
     pub(crate) fn lacks_entries(&self) -> bool {
         self.lacks_entries
