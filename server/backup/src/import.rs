@@ -45,6 +45,9 @@ const QUOTAS_PER_CALL: usize = 256;
 /// The bit of an import ID that is set for [`ImportScope::Tree`].
 const TREE_BIT: u64 = 1 << 63;
 
+/// The [step](ctl::steps) that a failure names once the cluster has the import marker.
+const WRITING_STEP: &str = "writing to the cluster began";
+
 /// The data that an import may change. The import marker records it, so that a later command can
 /// tell whether an interruption has left the znode tree incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,6 +141,7 @@ impl ImportTarget {
         if has_agents {
             // An agent would lock again at once, so the marker must come first.
             importer.target.place_marker(importer.marker).await?;
+            ctl::steps::record(WRITING_STEP);
             importer.send(ImportStep::Continue).await?;
             importer.target.release_locks().await?;
         } else {
@@ -322,7 +326,9 @@ impl Importer {
         let ImportMarker { import, sequence } = self.marker;
         let batch = ImportBatch { import, sequence, step, changes: mem::take(&mut self.batch) };
         let sent = self.target.bulk.call_all(&[BulkRequest::Import(batch)]).await;
-        sent.map(drop).map_err(explain)
+        sent.map_err(explain)?;
+        ctl::steps::record(WRITING_STEP);
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use protocol::{
 };
 use serde_json::Map;
 use support::json::insert_bytes;
+use support::text::counted;
 use tokio::sync::mpsc;
 
 use crate::connect::{ConnectArgs, block_on, bytes_of, word_parser};
@@ -69,6 +70,8 @@ struct Appender<'a> {
     format: Format,
     /// Makes retries safe. It is opened again if it ends while stdin is idle.
     session: Option<client::Session>,
+    /// How many records the cluster has acknowledged.
+    appended: u64,
 }
 
 /// Runs `holdfast append`.
@@ -83,11 +86,14 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     block_on(async {
         let (cluster, format) = (args.connect.cluster()?, args.output.format);
         let mut appender =
-            Appender { client: &cluster.client, prefix, life, format, session: None };
+            Appender { client: &cluster.client, prefix, life, format, session: None, appended: 0 };
         let result = match value {
             Some(value) => appender.append(&[value]).await,
             None => appender.append_lines().await,
         };
+        if appender.appended > 0 {
+            crate::steps::record(format!("appended {}", counted(appender.appended, "record")));
+        }
         if let Some(session) = appender.session.filter(|_| result.is_ok()) {
             // The records are stored, and a session that stays open expires after its TTL.
             session.close().await.ok();
@@ -123,7 +129,9 @@ impl Appender<'_> {
             match self.session().await?.append_transaction(operations).await {
                 Err(error) if error.code() == ErrorCode::TooLarge && count > 1 => count /= 2,
                 reply => {
-                    self.report(&reply?)?;
+                    let reply = reply?;
+                    self.appended += batch.len() as u64;
+                    self.report(&reply)?;
                     values = rest;
                 }
             }

@@ -135,6 +135,7 @@ async fn set(args: &SetArgs) -> Result<(), Failure> {
     let (scope, LimitArgs { keys, bytes }) = (args.scope.to_scope()?, &args.limits);
     let mut client = connect(&args.connect)?;
     client.set_quota(Quota { scope: scope.clone(), keys_max: *keys, bytes_max: *bytes }).await?;
+    crate::steps::record(format!("the quota on {scope} was set"));
     let Some(status) = find(&mut client, &scope).await? else {
         return Err(Failure::failed(format!("another client has removed the quota on {scope}")));
     };

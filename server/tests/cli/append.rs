@@ -115,3 +115,16 @@ fn quota_limits_records() {
     let refused = node.run(&["append", "log/", "b"]);
     refused.expect(1, &["quota exceeded"]);
 }
+
+/// Regression: the error said "not applied", although the earlier lines had been appended.
+#[test]
+fn failure_after_some_lines_counts_the_appended_records() {
+    let node = Node::start();
+    node.text(&words("quota set --prefix log/ --keys 1"));
+    let mut lines = node.spawn(&words("append log/ --lines --timeout 60s"));
+    lines.write(b"a\n");
+    lines.read_line();
+    lines.write(b"b\n");
+    let failed = lines.finish().expect(1, &["appended 1 record, but", "quota exceeded"]);
+    assert!(!failed.stderr.contains("not applied"), "{failed:?}");
+}

@@ -130,6 +130,7 @@ impl ImportTarget {
     pub(super) async fn stop_writer(&self, unfinished: Unfinished) -> Result<(), Failure> {
         if let Some(marker) = unfinished.0.filter(|marker| marker.is_blocking()) {
             self.client.call(Request::SessionClose { session: marker.import & !TREE_BIT }).await?;
+            ctl::steps::record("any running restore was stopped");
         }
         Ok(())
     }
