@@ -10,6 +10,7 @@ use kit::cluster::Site;
 use kit::wait;
 use protocol::ErrorCode;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use support::condition::Condition;
 
 use crate::support::{Node, layout};
 
@@ -77,6 +78,13 @@ fn full_log_and_all_clients_leave_descriptors_for_probes_and_checkpoints() {
     let node = limited(300);
     node.cluster.wait_for_metric(1, "holdfast_connections_max 44");
     fill(&node);
+    // The first rejections may only mean that the node is still freeing its log.
+    let mut number = 1_000_000;
+    wait::until("the condition is shown", || {
+        number += 1;
+        node.with_client(ClientOptions::default(), async |it| put(&it, number).await.is_err())
+            && node.cluster.shows(1, Condition::OutOfDescriptors)
+    });
     let _clients = connect(&node, 200);
     assert!(node.cluster.page(1, "/livez").is_some());
     node.run(&["status"]).expect(0, &[]);

@@ -1,6 +1,7 @@
 //! What an operator sees of a node whose keys have reached `--memory-max`.
 
 use kit::wait;
+use support::condition::Condition;
 
 use crate::support::{Node, run_with_input, words};
 
@@ -23,6 +24,9 @@ fn status_says_why_writes_are_refused_and_locks_still_work() {
         status.contains(refusal) && status.contains("on node 1, the memory for keys"),
         "{status}"
     );
+    for condition in [Condition::GrowthRefused, Condition::OutOfMemory] {
+        assert!(node.cluster.shows(1, condition), "{condition:?}");
+    }
     let json = node.run(&words("status -o json")).json();
     assert!(json[0]["out_of_memory"] == 1 && json[0]["writes_refused"] == 1, "{json}");
     node.run(&words("status --ready --timeout 500ms")).expect(5, &["out of memory"]);

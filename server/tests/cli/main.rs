@@ -8,6 +8,7 @@ mod append;
 mod backup;
 mod backup_encryption;
 mod bundle;
+mod cluster_report;
 mod config;
 mod data_key;
 mod descriptors;

@@ -2,6 +2,7 @@
 
 use kit::cluster::Port;
 use serde_json::{Value, json};
+use support::condition::Condition;
 
 use crate::support::archive::Archive;
 use crate::support::http::{get, get_console};
@@ -24,6 +25,8 @@ fn quota_is_set_enforced_monitored_and_removed() {
     assert_eq!(node.text(&words("quota list")), set);
     let rejected = ["resource_exhausted", "`tenant/` uses 1 of 1 keys", "holdfast quota set"];
     node.run(&words("put tenant/b 1")).expect(1, &rejected);
+    assert!(node.cluster.shows(1, Condition::QuotaExceeded));
+    assert!(node.cluster.has_metric(1, "holdfast_writes_refused 0"));
     assert_eq!(node.text(&["count"]), "1\n");
 
     let (id, (_, metrics)) = (set.split_whitespace().last().unwrap(), get(&admin, "/metrics"));

@@ -94,6 +94,9 @@ fn interrupted_restore_is_not_served_and_restarts_with_one_command() {
     let stalled = stalled_restore(&target, &backup);
     stalled.stop(Signal::TERM).expect(143, &["about 2 keys", "--restart"]);
     assert_serves_no_data(&target);
+    assert_contains(&target.text(&["status"]), &["\nnode 1 is restoring: ", REASON, "--restart"]);
+    target.cluster.wait_for_metric(1, r#"holdfast_availability{state="restoring"} 1"#);
+    target.cluster.wait_for_metric(1, "holdfast_ready 0");
     target.kill();
     target.start_without_waiting();
     target.run(&["import", "status", "--timeout", "60s"]).expect(4, &[]);

@@ -13,6 +13,7 @@ use kit::cluster::Cluster;
 use kit::small_disk::SmallDisk;
 use kit::{Capability, require, tool, wait};
 use protocol::ErrorCode;
+use support::condition::Condition;
 use tests::cluster::{Observe, until};
 
 use super::{STABLE, Shell, nodes, ready, run};
@@ -78,6 +79,26 @@ async fn check_deletes_make_room(cluster: &mut Cluster, count: u64) {
     }
 }
 
+/// Whether `status` warns of `condition`, and the node exports it to the alert rules.
+fn shows(cluster: &Cluster, condition: Condition) -> bool {
+    let (text, metrics) = (condition.describe(), cluster.page(1, "/metrics").unwrap_or_default());
+    let warning = format!("\nwarning: on node 1, {}; {}\n", text.cause, text.remedy);
+    String::from_utf8_lossy(&cluster.run(&["status"]).stdout).contains(&warning)
+        && metrics.contains(&format!("\nholdfast_condition{{condition=\"{}\"}} 1\n", text.name))
+        && metrics.contains("\nholdfast_writes_refused 1\n")
+}
+
+/// Puts new keys until the node [`shows`] `condition`. The first rejections may only mean that the
+/// node is still freeing its log.
+async fn fill_until_shown(cluster: &Cluster, condition: Condition) {
+    let (client, mut number) = (cluster.client(), 1_000_000);
+    until("the condition is shown", async || {
+        number += 1;
+        put(&client, number).await.is_err() && shows(cluster, condition)
+    })
+    .await;
+}
+
 fn wait_for_log(cluster: &Cluster, part: &str) {
     wait::until(part, || cluster.log(1).contains(part));
 }
@@ -141,6 +162,28 @@ fn log_files_that_a_copy_shares_are_reused_on_a_full_disk() {
     });
 }
 
+#[test]
+fn status_names_shared_blocks_when_their_reserve_runs_out() {
+    let Some(disk) = xfs() else { return };
+    run(async {
+        let mut cluster = node_on(&disk, "auto");
+        let client = start(&mut cluster).await;
+        for number in 0..KEYS / 2 {
+            put(&client, number).await.unwrap();
+        }
+        wait_for_files(&cluster);
+        reflink(&cluster.data(1));
+        // Take half of the reserve, as an overwrite would, and all space that could replenish it.
+        let (reserve, mut round) = (cluster.data(1).join("RESERVE"), 0);
+        wait::until("the condition is shown", || {
+            round += 1;
+            fs::File::options().write(true).open(&reserve).and_then(|it| it.set_len(1 << 20)).ok();
+            kit::small_disk::fill(&disk.path().join(format!("filler-{round}"))).ok();
+            shows(&cluster, Condition::SharedBlocks)
+        });
+    });
+}
+
 /// Regression: XFS needs free space to create a file, and so every checkpoint failed.
 #[test]
 fn deletes_make_room_on_an_xfs_that_another_program_has_filled() {
@@ -198,6 +241,7 @@ fn lack_of_inodes_is_named_and_does_not_prevent_a_start() {
         start(&mut cluster).await;
         fill(&mut cluster).await;
         wait_for_log(&cluster, "the disk has no free inodes");
+        fill_until_shown(&cluster, Condition::OutOfInodes).await;
         check_full_node(&mut cluster).await;
         // Take the inodes that the delete may have freed.
         let data = cluster.data(1);
@@ -231,8 +275,7 @@ fn status_warns_of_a_full_disk() {
                 count += 1;
             }
             let json: serde_json::Value = serde_json::from_str(&status("json")).unwrap();
-            json[0]["out_of_space"] == 1
-                && status("table").contains("\nwarning: on node 1, the disk is full")
+            json[0]["out_of_space"] == 1 && shows(&cluster, Condition::OutOfSpace)
         })
         .await;
     });
@@ -251,8 +294,7 @@ fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() {
         fs::remove_dir_all(cluster.data(1)).unwrap();
         wait_for_log(&cluster, "this node acknowledges no writes");
         // Regression: `status` showed a healthy node.
-        let table = status("table").unwrap();
-        assert!(table.contains("\nwarning: on node 1, data files were deleted"), "{table}");
+        assert!(shows(&cluster, Condition::FilesMissing), "{:?}", status("table"));
         let json: serde_json::Value = serde_json::from_str(&status("json").unwrap()).unwrap();
         assert_eq!(json[0]["files_missing"], 1);
         assert!(cluster.page(1, "/readyz?exclude=disk").unwrap().contains("deleted, moved or"));

@@ -148,6 +148,17 @@ impl<O: PeerQueue> Cluster<O> {
         }
     }
 
+    /// Closes the link between two nodes at both ends.
+    pub fn break_link(&mut self, a: u64, b: u64) {
+        self.close(a, b);
+    }
+
+    /// Gives two running nodes a new link to each other.
+    pub fn repair_link(&mut self, a: u64, b: u64) {
+        self.last_link.0 += 1;
+        self.connect(a, b);
+    }
+
     /// Ends a node's isolation, and replaces its links to all running nodes.
     pub fn reconnect(&mut self, id: u64) {
         self.last_link.0 += 1;

@@ -14,6 +14,7 @@ mod golden;
 mod history_copies;
 mod large_deletes;
 mod levels;
+mod links;
 mod locations;
 mod memory;
 mod payloads;

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use kit::cluster::Layout;
 use kit::wait;
+use support::condition::Condition;
 
 use super::command::{BINARY, Run, holdfast, run};
 use super::dir::Dir;
@@ -59,6 +60,15 @@ impl Cluster {
 
     pub(crate) fn has_metric(&self, id: u64, line: &str) -> bool {
         self.page(id, "/metrics").is_some_and(|page| page.lines().any(|known| known == line))
+    }
+
+    /// Whether `status` warns of `condition`, and node `id` exports it to the alert rules.
+    pub(crate) fn shows(&self, id: u64, condition: Condition) -> bool {
+        let text = condition.describe();
+        let warning = format!("{}; {}\n", text.cause, text.remedy);
+        self.run(id, &["status"]).text().contains(&warning)
+            && self.has_metric(id, &format!("holdfast_condition{{condition=\"{}\"}} 1", text.name))
+            && (!condition.refuses_writes() || self.has_metric(id, "holdfast_writes_refused 1"))
     }
 
     /// The value of the first series of a node that starts with `prefix`.
