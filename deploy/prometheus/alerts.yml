@@ -158,8 +158,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} rejects new data because its disk or memory is full"
-          description: "Reads and deletes still work, and the log names the cause. Free disk space on a majority of the nodes, raise the memory limit, or delete keys: their space is reclaimed automatically after two checkpoints."
+          summary: "{{ $labels.instance }} refuses writes"
+          description: "`holdfast status` names the cause and its remedy, and holdfast_condition has the cause as a label: a lack of disk space, inodes, file descriptors or memory, missing data files, or an etcd alarm. An alarm stops only the etcd API, until you run `etcdctl alarm disarm`."
 
       - alert: HoldfastHistoryCutShort
         expr: increase(holdfast_history_cuts_total[15m]) > 0

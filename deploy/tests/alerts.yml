@@ -218,7 +218,7 @@ tests:
         eval_time: 4m
         exp_samples: [{labels: '{job="holdfast",severity="critical"}', value: 1}]
 
-  - name: a node is unready for two minutes
+  - name: a node is unready for two minutes, as during an unfinished restore
     interval: 1m
     input_series:
       - {series: 'holdfast_ready{job="holdfast",instance="a"}', values: 1 0x5}
@@ -311,6 +311,7 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
 
+  # Each condition that refuses writes sets this metric; the tests of `status` check that on real nodes.
   - name: writes are refused for a minute
     interval: 1m
     input_series:

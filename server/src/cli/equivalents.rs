@@ -59,8 +59,8 @@ const ETCDCTL: &[Rule] = &[
     (TOP, &["version"],
      "`holdfast --version` shows this program's version, and `holdfast status -o json` each node's"),
     (TOP, &["alarm"],
-     "`holdfast status --ready` reports a full disk or memory, and writes resume once there is \
-      space; for etcd's alarms, use etcdctl on the etcd port (--etcd-listen)"),
+     "`holdfast status` warns of a full disk or memory, and of etcd's alarms; to clear an alarm, \
+      run `etcdctl alarm disarm` on the etcd port (--etcd-listen)"),
     (TOP, &["check"],
      "`holdfast doctor` checks a machine, and the program holdfast-bench measures a cluster"),
     (TOP, &["move-leader"], "`holdfast member transfer ID` transfers leadership"),
