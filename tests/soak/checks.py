@@ -22,6 +22,8 @@ CONCURRENCY = 2
 # The Debian package of each tool.
 PACKAGES = {
     "/usr/share/zookeeper/bin/zkServer.sh": "zookeeper",
+    "chromedriver": "chromium-driver",
+    "chromium": "chromium",
     "dpkg-deb": "dpkg",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
@@ -221,6 +223,7 @@ def project_checks() -> Iterator[Check]:
     yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)
     yield Check("semver", "scripts/check-semver", 600, needs_build=False, preparation="scripts/check-semver --build-only")
     yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
+    yield Check("console", 'scripts/check-console "$HOLDFAST"', 40, ["chromedriver", "chromium"])
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
     # Its exit code is 2 if an interpreter is not available.
     yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
