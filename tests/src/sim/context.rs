@@ -16,7 +16,7 @@ use super::import::ImportChecker;
 use super::kv::KvChecker;
 use super::leases::LeaseChecker;
 use super::links::LinkEvent;
-use super::lock_holders::LockGrants;
+use super::lock_grants::LockGrants;
 use super::network::{ConnId, NetEvent, Network};
 use super::old_terms::OldTerms;
 use super::oracle::{NodeView, Oracle};

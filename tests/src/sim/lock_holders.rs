@@ -9,9 +9,7 @@
 
 use std::sync::Arc;
 
-use checker::Verdict;
-use checker::history::{Op, Outcome, Record, Reply};
-use protocol::{Error, ErrorCode, LockMode};
+use protocol::{Error, ErrorCode};
 use service::Service;
 use service::authenticator::{Caller, Proof};
 use znode::client::flags::EPHEMERAL;
@@ -20,28 +18,16 @@ use zookeeper::simulated::{Client, Packet, Request, Session, peer};
 
 use super::context::Context;
 use super::enforcement::USER;
+use super::lock_grants::{Grant, LOCK_PATH};
 use super::random::Random;
 use super::ttl_checker::certain_us;
 
-const LOCK_PATH: &str = "/lock";
 const TIMEOUT_MS: u32 = 2_000;
 /// The longest pause between two actions of a client, in microseconds.
 const PAUSE_US_MAX: u64 = 300_000;
 /// How often a holder's action is to drop its connection, in parts per million.
 const RECONNECT_PPM: u32 = 200_000;
 const OK: i32 = 0;
-
-/// The grants of the lock, in the order of their replies.
-#[derive(Debug, Default)]
-pub struct LockGrants(Vec<Grant>);
-
-#[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
-struct Grant {
-    requested_us: u64,
-    granted_us: u64,
-    trusted_until_us: u64,
-}
 
 /// A client that contends for the lock through the service of one process.
 pub struct LockHolder {
@@ -55,7 +41,7 @@ pub struct LockHolder {
     /// The revision that stored the client's password.
     password: u64,
     trusted_until_us: u64,
-    /// The position of the session's grant in [`LockGrants`].
+    /// The position of the session's grant in the context's list.
     grant: Option<usize>,
 }
 
@@ -65,35 +51,6 @@ enum Call {
     Login,
     Acquire,
     Ping,
-}
-
-impl LockGrants {
-    /// Checks that no client got the lock while another one trusted it.
-    pub fn check(&self) -> Result<(), String> {
-        let records = self.0.iter().zip(1..).flat_map(|(grant, token)| grant.records(token));
-        match checker::lock::check(&records.collect::<Vec<_>>(), 1) {
-            Verdict::Illegal { explanation, .. } => {
-                Err(format!("a ZooKeeper client trusted a lock that had moved: {explanation}"))
-            }
-            Verdict::Ok | Verdict::Unknown { .. } => Ok(()),
-        }
-    }
-}
-
-impl Grant {
-    /// Returns the acquire, and a release at the end of the holder's trust.
-    fn records(self, token: u64) -> [Record; 2] {
-        let record = |seq, op, call_us: u64, return_us: u64, reply| Record {
-            outcome: Outcome::Ok { return_ns: return_us * 1_000, reply },
-            ..Record::called(token, seq, LOCK_PATH.to_owned(), op, call_us * 1_000)
-        };
-        let (lock, unlock) = (Op::Lock(LockMode::Exclusive), Op::Unlock { token: Some(token) });
-        let end_us = self.trusted_until_us;
-        [
-            record(1, lock, self.requested_us, self.granted_us, Reply::Lock { token }),
-            record(2, unlock, end_us, end_us, Reply::Unlock { token }),
-        ]
-    }
 }
 
 impl LockHolder {
@@ -219,21 +176,5 @@ impl LockHolder {
             client.connection.logged_in(result);
             client.connection.process(now_ms);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn grant_is_illegal_while_the_previous_holder_trusts_its_lock() {
-        let check = |granted_us| {
-            let first = Grant { requested_us: 0, granted_us: 10, trusted_until_us: 100 };
-            let second = Grant { requested_us: 5, granted_us, trusted_until_us: 200 };
-            LockGrants(vec![first, second]).check()
-        };
-        assert!(check(99).is_err());
-        assert_eq!(check(100), Ok(()));
     }
 }

@@ -109,10 +109,6 @@ fn samples() -> Vec<PeerMessage> {
             PeerMessage::Entries { id: 9, batches: Vec::new() },
             PeerMessage::Levels { state: 1, supported: 2 },
             PeerMessage::Readiness { can_lead: true },
-            PeerMessage::Health(super::Health {
-                unreachable: vec![NodeId(3)],
-                ..Default::default()
-            }),
             PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
         ])
         .chain(later_samples().map(|(message, _)| message))
@@ -120,7 +116,7 @@ fn samples() -> Vec<PeerMessage> {
 }
 
 /// Returns the messages that version 6 has added, each with its kind, version and body in hex.
-fn later_samples() -> [(PeerMessage, &'static str); 7] {
+fn later_samples() -> [(PeerMessage, &'static str); 8] {
     [
         (
             PeerMessage::SnapshotAck { send: SendId(6), offset: 4096, reuse_upto: 9 },
@@ -143,6 +139,13 @@ fn later_samples() -> [(PeerMessage, &'static str); 7] {
         (
             PeerMessage::FeedRun { id: 1, held_from: 2.into(), bytes: Bytes::from_static(b"ab") },
             "3307 0100000000000000020000000000000000000000000000006162",
+        ),
+        (
+            PeerMessage::Health(super::Health {
+                unreachable: vec![NodeId(3)],
+                ..Default::default()
+            }),
+            "3407 000000000000000001000000000000000300000000000000",
         ),
     ]
 }
