@@ -60,7 +60,7 @@ pub mod ledger;
 pub mod links;
 pub mod local_watches;
 pub mod lock_grants;
-mod lock_holders;
+pub mod lock_holders;
 pub mod members;
 pub mod monotonic_checker;
 pub mod mutant;

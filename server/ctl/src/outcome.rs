@@ -141,6 +141,12 @@ fn hint_of(error: &Error) -> Option<&'static str> {
         return Some("the request may have been applied; check its effect before you retry");
     }
     match error.code() {
+        // A refusal is retryable for a minute after a JWT has expired or a key was removed.
+        ErrorCode::Unauthenticated | ErrorCode::Timeout
+            if error.to_string().contains("the JWT") =>
+        {
+            Some("renew the token in --token-file, or check the nodes' --jwt-* settings and keys")
+        }
         ErrorCode::Unavailable | ErrorCode::Timeout | ErrorCode::NotLeader => Some(
             "check the addresses in --endpoints or HOLDFAST_ENDPOINTS; `holdfast status` shows \
              which nodes are reachable, and the cluster needs a majority of them",
@@ -224,6 +230,14 @@ mod tests {
         let hint = Failure::from(Error::Refused(refusal.into())).hint.unwrap();
         assert!(hint.contains("JWT") && hint.contains(&format!("{} KiB", max >> 10)), "{hint}");
         assert!(!hint.contains("endpoint"), "{hint}");
+    }
+
+    /// Regression: the hint for a token with a removed key blamed the endpoints and the quorum.
+    #[test]
+    fn timeout_with_a_refused_jwt_points_to_the_token() {
+        let problem = "a:1: the JWT has expired".to_owned();
+        let failure = Failure::from(Error::Timeout { certainty: Certainty::NotDone, problem });
+        assert!(failure.hint.unwrap().contains("--token-file"));
     }
 
     #[test]

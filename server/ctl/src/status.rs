@@ -1,6 +1,7 @@
 //! `holdfast status`: shows the state of every node, and checks readiness.
 
 use serde_json::Value;
+use support::cluster_report::ClusterReport;
 
 use crate::connect::{ConnectArgs, block_on};
 use crate::outcome::{AUTH_HINT, Exit, Failure};
@@ -78,11 +79,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     if let Some(address) = &args.node_ready {
         return block_on(node_ready::probe(address.as_deref(), &args.connect));
     }
-    let nodes = block_on(async {
-        let cluster = args.connect.cluster()?;
-        let client = cluster.client.with_timeout(args.connect.timeout.min(RESPONSE_TIMEOUT));
-        Ok(survey(&client, &cluster.endpoints).await)
-    })?;
+    let nodes = block_on(collect(&args.connect))?;
     let mut output = Output::stdout();
     match args.output.format {
         ListFormat::Plain | ListFormat::Table => output.write(table::table(&nodes).as_bytes())?,
@@ -101,11 +98,20 @@ pub(crate) fn require_any_response(nodes: &[Node]) -> Result<(), Failure> {
     }
 }
 
-/// Returns all nodes as `status -o json` prints them, with all their statistics added.
-pub async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
+/// Returns the report of the cluster, as all nodes that respond know it together.
+pub async fn collect_report(connect: &ConnectArgs) -> Result<ClusterReport, Failure> {
+    Ok(survey::cluster_report(&collect(connect).await?))
+}
+
+async fn collect(connect: &ConnectArgs) -> Result<Vec<Node>, Failure> {
     let cluster = connect.cluster()?;
     let client = cluster.client.with_timeout(connect.timeout.min(RESPONSE_TIMEOUT));
-    let nodes = survey(&client, &cluster.endpoints).await;
+    Ok(survey(&client, &cluster.endpoints).await)
+}
+
+/// Returns all nodes as `status -o json` prints them, with all their statistics added.
+pub async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
+    let nodes = collect(connect).await?;
     let object = |(mut object, node): (Value, &Node)| {
         object["figures"] =
             node.figures.iter().map(|(name, value)| (name.clone(), Value::from(*value))).collect();

@@ -34,7 +34,7 @@ pub(crate) fn explain(failure: Failure) -> Failure {
         (format!(" ({})", Certainty::NotDone), format!(", {})", Certainty::NotDone));
     let cause = failure.message.replace(&alone, "").replace(&after_code, ")");
     let message = format!("{}, but the command did not finish: {cause}", steps.join(", and "));
-    let advice = "check the result of those steps before you run the command again";
+    let advice = "check what has taken effect before you run the command again";
     let hint =
         failure.hint.as_ref().map_or_else(|| advice.to_owned(), |it| format!("{it}; {advice}"));
     Failure { message, ..failure }.hint(hint)

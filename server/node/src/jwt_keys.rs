@@ -71,6 +71,9 @@ impl JwtKeys {
                     self.verifier.set_keys(keys.clone());
                     let keys = self.verifier.key_count();
                     tracing::info!(file = %path.display(), keys, "JWT keys reloaded");
+                    if keys == 0 {
+                        tracing::warn!("--jwt-keys has no keys, so every JWT is rejected");
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot reload the JWT keys; the previous ones remain in use");

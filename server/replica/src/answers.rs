@@ -30,7 +30,9 @@ pub(crate) fn why_no_leader(raft: &Raft, peers: &Peers) -> String {
                 node, see `holdfast member force-vote --help`"
             .to_owned();
     }
-    "no leader is known: an election is in progress, or a majority of the nodes is down".to_owned()
+    "no leader is known: an election is in progress, or this node cannot reach the leader, or a \
+     majority of the nodes is down"
+        .to_owned()
 }
 
 /// The error for a command whose outcome is unknown because its leader was lost.

@@ -305,7 +305,7 @@ fn check_reachable(
     };
     check(0).map_err(|shortfall| {
         let remedy = match shortfall {
-            Shortfall::Down(_) => "restart it, let it catch up, or remove it first",
+            Shortfall::Down(_) => "restart or reconnect it, let it catch up, or remove it first",
             Shortfall::Unlinked(_) => "repair the connection first",
         };
         // The client retries while a node that has just started may still be connecting.

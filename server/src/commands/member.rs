@@ -8,6 +8,7 @@ use client::{Client, MemberChange, MemberRole, MemberStatus, Members};
 use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs, notice};
+use ctl::status::collect_report;
 use ctl::steps;
 use ctl::timing::POLL_INTERVAL;
 use protocol::{Request, Response};
@@ -17,7 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use self::priority::Priorities;
 use self::progress::Progress;
-use self::reachability::{Change, ForceArgs, ForcePromotionArgs, minority_commit_warning};
+use self::reachability::{
+    Change, ForceArgs, ForcePromotionArgs, check_leader_removal, minority_commit_warning,
+};
 use self::report::Report;
 
 mod force_new_cluster;
@@ -257,12 +260,13 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
                 history::wait_until_stored(&client, node).await.map(|()| report)
             })
         }
-        Command::Remove(NodeArgs { node, connect, output }) => {
-            run_change(&connect, output, |client| async move {
+        Command::Remove(NodeArgs { node, ref connect, output }) => {
+            run_change(connect, output, |client| async move {
                 // Reject a node that is not a member. The cluster treats its removal as a success,
                 // but on the command line it is probably a typo.
                 if !cancel_reservation(&client, node).await? {
-                    check_member(&client, node).await?;
+                    let members = check_member(&client, node).await?;
+                    check_leader_removal(&client, connect, &members, node).await?;
                 }
                 remove(&client, node).await
             })
@@ -307,27 +311,48 @@ fn run_change<F: Future<Output = Result<Report, Failure>>>(
 }
 
 fn list(args: &ListArgs) -> Result<Exit, Failure> {
-    let (members, stats) = block_on(collect(&args.connect))?;
+    let (members, priorities, report) = block_on(collect(&args.connect))?;
     let mut output = Output::stdout();
     match args.output.format {
         ListFormat::Plain | ListFormat::Table => {
-            output.write(table::table(&members, &stats).as_bytes())?
+            output.write(table::table(&members, &priorities, &report).as_bytes())?
         }
-        ListFormat::Json => output.json(&table::json(&members, &stats))?,
+        ListFormat::Json => output.json(&table::json(&members, &priorities, &report))?,
     };
     Ok(Exit::Done)
 }
 
 /// Returns the member list as `member list -o json` prints it.
 pub(super) async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
-    let (members, stats) = collect(connect).await?;
-    Ok(table::json(&members, &stats))
+    let (members, priorities, report) = collect(connect).await?;
+    Ok(table::json(&members, &priorities, &report))
 }
 
-async fn collect(connect: &ConnectArgs) -> Result<(Members, BTreeMap<String, u64>), Failure> {
+async fn collect(connect: &ConnectArgs) -> Result<(Members, Priorities, ClusterReport), Failure> {
     let client = connect.cluster()?.client;
     // The member list comes first, because it makes the client find the leader.
-    Ok((client.members().await?, leader_stats(&client).await?))
+    let members = match client.members().await.map_err(Failure::from) {
+        Err(failure) if failure.exit == Exit::Unavailable => {
+            for line in collect_report(connect).await?.warning_lines() {
+                notice(&line);
+            }
+            return Err(failure);
+        }
+        members => members?,
+    };
+    let stats = leader_stats(&client).await?;
+    let mut report = ClusterReport::from_stats(&stats);
+    if !is_complete(&report, &members) {
+        report = collect_report(connect).await?;
+    }
+    Ok((members, Priorities::from_stats(&stats), report))
+}
+
+/// Whether the leader's `report` covers every connected member. The nodes of releases before 0.1.6
+/// do not report to their peers, so the command must ask them.
+fn is_complete(report: &ClusterReport, members: &Members) -> bool {
+    let mut connected = members.members.iter().filter(|member| member.peer.connected);
+    connected.all(|member| report.conditions.contains_key(&member.peer.node))
 }
 
 /// Returns the statistics of the leader, which the client must have found. The first release has

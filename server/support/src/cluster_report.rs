@@ -179,9 +179,9 @@ impl ClusterReport {
                     name: "quorum_lost",
                     nodes: Vec::new(),
                     message: format!("the quorum is lost: {shortfall}"),
-                    remedy: "first check whether those nodes still serve clients behind a network \
-                        partition, and otherwise restart them; only if they are lost for good, \
-                        see `holdfast member force-new-cluster --help`",
+                    remedy: "restore the connections, or restart the nodes that are down; nodes \
+                        behind a partition may still serve clients, so see `holdfast member \
+                        force-new-cluster --help` only if they are lost for good",
                 });
             }
             Err(shortfall) => {

@@ -84,8 +84,8 @@ impl Condition {
             ),
             Condition::SharedBlocks => (
                 "shared_blocks",
-                "the disk is full, and the log shares blocks with a copy or a snapshot",
-                "delete that copy or snapshot, or free other space",
+                "the disk is full, and the log may share blocks with a copy or a snapshot",
+                "delete any such copy or snapshot, or free other space",
             ),
             Condition::OutOfMemory => (
                 "out_of_memory",

@@ -39,6 +39,7 @@ fn status_shows_a_learner_and_lists_all_members_without_a_quorum() {
     let ids = rows.filter_map(|row| row.split_whitespace().next());
     assert!(ids.eq(["1", "2", "3", "4"]), "{table}");
     cluster.wait_for_metric(1, "holdfast_raft_has_leader 0");
+    cluster.run(1, &words("member list --timeout 2s")).expect(5, &[lost.trim_start()]);
 }
 
 /// Regression: the command said "not applied", and the node became a voter later.

@@ -13,7 +13,6 @@ pub struct LockGrants(pub Vec<Grant>);
 
 /// One grant, and until when its holder trusts it.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub struct Grant {
     /// When the client asked for the lock.
     pub requested_us: u64,

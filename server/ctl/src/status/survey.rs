@@ -66,12 +66,20 @@ impl From<Error> for ProbeFailure {
 /// with unknown ids last.
 pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
     let mut visited = BTreeSet::new();
-    let mut probes = Vec::new();
+    let mut probes: Vec<Probe> = Vec::new();
     let mut next: BTreeSet<String> = endpoints.iter().cloned().collect();
     while !next.is_empty() {
         probes.extend(probe_all(client, &next).await);
         visited.append(&mut next);
         next = known_addresses(&probes).filter(|address| !visited.contains(address)).collect();
+    }
+    // A node that hangs has delayed the survey, so the first responses may be seconds old.
+    let (answers, mut probes): (Vec<_>, Vec<_>) = probes.into_iter().partition(|it| it.1.is_ok());
+    if probes.is_empty() {
+        probes = answers;
+    } else {
+        let addresses = answers.into_iter().map(|(address, _)| address).collect();
+        probes.extend(probe_all(client, &addresses).await);
     }
     let mut nodes = assemble(probes);
     fetch_stats(client, &mut nodes).await;
@@ -84,7 +92,10 @@ pub(super) fn cluster_report(nodes: &[Node]) -> ClusterReport {
         nodes.iter().filter_map(|node| Some((node.status.as_ref().ok()?, &node.figures))).collect();
     answers.sort_by_key(|(status, _)| Reverse(status.applied_index));
     let reports = answers.into_iter().map(|(status, stats)| ClusterReport::of_node(status, stats));
-    reports.reduce(ClusterReport::merged).unwrap_or_default()
+    let mut reports: Vec<_> = reports.collect();
+    // The nodes of earlier releases report neither members nor alarms.
+    reports.sort_by_key(|report| report.members.is_empty());
+    reports.into_iter().reduce(ClusterReport::merged).unwrap_or_default()
 }
 
 async fn fetch_stats(client: &Client, nodes: &mut [Node]) {
@@ -309,6 +320,15 @@ pub(crate) mod tests {
         assert!(
             warnings.iter().map(|it| (it.name, &it.nodes[..])).eq([("broken_link", &[2, 3][..])])
         );
+    }
+
+    /// Regression: a node of an earlier release came first, and hid the alarm that another reported.
+    #[test]
+    fn alarm_is_reported_beside_a_node_of_an_earlier_release() {
+        let mut nodes = nodes();
+        let stats = [("member_2", 0), ("conditions_2", 1 << 7)];
+        nodes[1].figures = stats.map(|(name, value)| (name.to_owned(), value)).into();
+        assert!(cluster_report(&nodes).warnings().iter().any(|it| it.name == "nospace_alarm"));
     }
 
     #[test]

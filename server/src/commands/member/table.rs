@@ -1,7 +1,5 @@
 //! Renders the member list as a table or as JSON.
 
-use std::collections::BTreeMap;
-
 use client::{MemberStatus, Members};
 use ctl::table::Table;
 use protocol::PeerState;
@@ -12,9 +10,7 @@ use super::priority::Priorities;
 
 const HEADINGS: [&str; 7] = ["NODE", "ROLE", "LAG", "STATE", "CLIENTS", "PEERS", "PRIORITY"];
 
-/// `stats` are the statistics of the leader.
-pub(super) fn table(members: &Members, stats: &BTreeMap<String, u64>) -> String {
-    let (priorities, report) = (&Priorities::from_stats(stats), ClusterReport::from_stats(stats));
+pub(super) fn table(members: &Members, priorities: &Priorities, report: &ClusterReport) -> String {
     let rows = members.members.iter().map(|member| row(member, members.leader, priorities).into());
     let text = Table::new(&HEADINGS).lines(rows.collect());
     let Members { election_quorum, commit_quorum, .. } = members;
@@ -76,8 +72,7 @@ fn state(member: &MemberStatus) -> &'static str {
     }
 }
 
-pub(super) fn json(members: &Members, stats: &BTreeMap<String, u64>) -> Value {
-    let (priorities, report) = (Priorities::from_stats(stats), ClusterReport::from_stats(stats));
+pub(super) fn json(members: &Members, priorities: &Priorities, report: &ClusterReport) -> Value {
     let member = |member: &MemberStatus| {
         json!({
             "node": member.peer.node,
