@@ -35,7 +35,7 @@ async fn no_list_undoes_a_revocation() {
         let first = pki.list("issuing", &["alice"], "");
         let older = pki.list("issuing", &[], EARLIER);
         let newer = pki.list("issuing", &["bob"], "");
-        let held = pki.list("issuing", &[HOLD_ALICE], "");
+        let held = pki.list("issuing", &[HOLD_ALICE], EARLIER);
         assert_eq!(rejected_after(&pki, &[&first, &older]).await, ["alice"]);
         assert_eq!(rejected_after(&pki, &[&first, &newer]).await, ["alice", "bob"]);
         assert_eq!(rejected_after(&pki, &[&first, &held, &newer]).await, ["alice", "bob"]);
