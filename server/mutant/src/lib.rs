@@ -78,8 +78,8 @@ mutants! {
     DeadlinesForgotten,
     /// A keep-alive is acknowledged but does not extend the session's deadline (P42).
     KeepAliveNotCounted,
-    /// A ZooKeeper client without a valid login is told that its session is renewed, but the
-    /// deadline stays (P42).
+    /// The leader acknowledges a provisional keep-alive, but does not extend the session's deadline
+    /// (P42).
     ProvisionalRenewalNotCounted,
     /// A node leaves a read unanswered when it cannot serve it, instead of returning an error
     /// (P38).

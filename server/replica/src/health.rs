@@ -72,7 +72,8 @@ pub(crate) fn cluster_report(
         report.conditions.insert(id, health.conditions);
         report.unreachable.extend(health.unreachable.iter().map(|peer| (id, peer.0)));
     }
-    // Only the leader's silence on a member means a link: another peer may not know that member yet.
+    // A member counts as running unless both this node and the leader report it as unreachable.
+    // The reports of other peers do not count, because their membership may be out of date.
     let leader = raft.leader().map(|id| id.0).filter(|id| report.conditions.contains_key(id));
     let witnesses = || leader.into_iter().chain([raft.id().0]);
     let is_running = |id: &u64| witnesses().any(|it| !report.unreachable.contains(&(it, *id)));
