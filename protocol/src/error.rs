@@ -91,6 +91,11 @@ pub enum ErrorCode {
     Internal,
     /// Stored data is corrupt.
     Corrupt,
+    /// A newer producer or consumer has the same name, or this one was moved or forgotten, or its
+    /// log was deleted or restored.
+    Fenced,
+    /// Messages that the reader has not read were trimmed, or their log was deleted or restored.
+    MessagesMissed,
     /// An error code that this version of the crate does not know.
     Other(u16),
 }
@@ -237,7 +242,7 @@ impl fmt::Display for Certainty {
 }
 
 /// Every known error code, with its wire number and its stable name.
-const CODES: [(ErrorCode, u16, &str); 30] = [
+const CODES: [(ErrorCode, u16, &str); 32] = [
     (ErrorCode::BadFrame, 100, "bad_frame"),
     (ErrorCode::BadRequest, 101, "bad_request"),
     (ErrorCode::UnsupportedVersion, 102, "unsupported_version"),
@@ -261,11 +266,13 @@ const CODES: [(ErrorCode, u16, &str); 30] = [
     (ErrorCode::SequenceReused, 305, "sequence_reused"),
     (ErrorCode::TokenPassed, 306, "token_passed"),
     (ErrorCode::LimitDiffers, 307, "limit_differs"),
+    (ErrorCode::Fenced, 308, "fenced"),
     (ErrorCode::Compacted, 400, "compacted"),
     (ErrorCode::FutureRevision, 401, "future_revision"),
     (ErrorCode::ConditionFailed, 402, "condition_failed"),
     (ErrorCode::NotACounter, 403, "not_a_counter"),
     (ErrorCode::NotEmpty, 404, "not_empty"),
+    (ErrorCode::MessagesMissed, 405, "messages_missed"),
     (ErrorCode::Internal, 500, "internal"),
     (ErrorCode::Corrupt, 501, "corrupt"),
 ];

@@ -91,6 +91,12 @@ pub const REMOVE_QUOTA: u8 = 0x57;
 pub const QUOTAS: u8 = 0x58;
 /// Lists the node's heaviest clients.
 pub const CLIENTS: u8 = 0x59;
+/// Runs an atomic transaction on logs and keys.
+pub const LOG_WRITE: u8 = 0x60;
+/// Reads one page of a log's messages.
+pub const LOG_READ: u8 = 0x61;
+/// Lists one page of logs, with their consumers.
+pub const LOG_LIST: u8 = 0x62;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -161,6 +167,12 @@ pub const LEASE_LIST: u8 = 0xd3;
 pub const QUOTA_LIST: u8 = 0xd8;
 /// Answers [`CLIENTS`].
 pub const CLIENT_LIST: u8 = 0xd9;
+/// Answers [`LOG_WRITE`].
+pub const LOG_WRITTEN: u8 = 0xe0;
+/// Answers [`LOG_READ`].
+pub const LOG_PAGE: u8 = 0xe1;
+/// Answers [`LOG_LIST`].
+pub const LOG_STATUSES: u8 = 0xe2;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

@@ -43,6 +43,7 @@ pub mod kind;
 mod lifetime;
 mod limits;
 mod lock;
+mod log;
 mod login;
 mod members;
 mod page;
@@ -83,6 +84,12 @@ pub use lock::{
     LOCK_CLAIMS_SHOWN_MAX, LOCK_DELAY_MS_MAX, LOCK_HOLDERS_MAX, LOCK_SET_MAX, LockClaimant,
     LockMode, LockStatus,
 };
+pub use log::{
+    BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, CURSOR_WINDOW,
+    ConsumerStatus, CursorKind, LOG_CONSUMERS_MAX, LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES,
+    LogAction, LogOperation, LogPage, LogRead, LogRequest, LogResponse, LogRetention, LogStart,
+    LogStatus, LogWrite, Messages, PackedMessage, StoredBatch, is_log_name, merge_batches,
+};
 pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};
 pub use page::{EventRef, EventsReply, HistoryReply, RangeReply};
@@ -108,7 +115,7 @@ pub use response::Stat as Figure;
 pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
-pub const PROTOCOL_VERSION: u16 = 9;
+pub const PROTOCOL_VERSION: u16 = 10;
 
 /// The oldest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;

@@ -1,0 +1,243 @@
+//! Logs, since protocol version 10: named sequences of messages that are stored in [batches](Batch).
+//!
+//! The requests and responses are types of their own, because adding a variant to
+//! [`Request`](crate::Request) or [`Response`](crate::Response) would break programs that match on
+//! them.
+#![deny(clippy::indexing_slicing)]
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::codec::{DecodeError, Reader, put_bytes, put_list};
+use crate::error::Error;
+use crate::frame::{self, IfNotLeader};
+use crate::kind;
+use crate::limits::Limits;
+use crate::range::KeyRange;
+use crate::request::Origin;
+use crate::transaction::{self, Operation};
+use crate::validate::{check_length, check_read_range, require};
+
+mod action;
+mod batch;
+mod name;
+mod response;
+
+pub use action::{CursorKind, LogAction, LogOperation, LogRetention};
+pub use batch::{
+    BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, Messages, PackedMessage,
+    merge_batches,
+};
+use name::check_log_name;
+pub use name::{LOG_NAME_BYTES_MAX, is_log_name};
+pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, StoredBatch};
+
+/// The maximum number of consumers of one log.
+pub const LOG_CONSUMERS_MAX: u64 = 1_000;
+
+/// The number of a cursor's last writes that the cluster recognizes when they are sent again. A
+/// client must not have more in flight.
+pub const CURSOR_WINDOW: usize = 5;
+
+/// What a log operation adds to the size of its request, apart from its batch, in bytes.
+pub const LOG_OPERATION_BYTES: usize = 768;
+
+/// This many log operations of a request count only with their batches.
+const EXEMPT_OPERATIONS: usize = 3;
+
+/// A request that writes, reads or lists logs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum LogRequest {
+    /// Answered with [`LogResponse::Written`].
+    Write(LogWrite),
+    /// Answered with [`LogResponse::Page`].
+    Read(LogRead),
+    /// Lists one page of the logs whose names are in a range. Answered with [`LogResponse::List`].
+    List(KeyRange),
+}
+
+/// An atomic transaction on logs and keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogWrite {
+    /// The session and sequence number with which the server deduplicates retries.
+    pub origin: Origin,
+    /// Requirements and changes of keys. They have no `if`, read or sequential put.
+    pub operations: Vec<Operation>,
+    /// The changes of logs, at least one. They run in order, after `operations`.
+    pub log_operations: Vec<LogOperation>,
+}
+
+/// A linearizable read of the next batches of a log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogRead {
+    /// The log's name.
+    pub log: Bytes,
+    /// The [ID](LogPage::id) in the previous page, or 0.
+    pub id: u64,
+    /// Where the page starts.
+    pub start: LogStart,
+    /// Whether to wait for a message if there is none. The server responds within 30 s.
+    pub wait: bool,
+}
+
+/// Where a reader starts.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum LogStart {
+    /// At the oldest retained message.
+    Beginning,
+    /// At the first message with this or a higher position. Position 0 means the beginning.
+    Position(u64),
+    /// At the first retained message that was stored at or after this time, in milliseconds since
+    /// the Unix epoch.
+    Time(u64),
+    /// After the last message.
+    End,
+}
+
+impl LogRequest {
+    /// The protocol version that introduced logs.
+    pub const SINCE: u16 = 10;
+
+    /// Returns whether frames of this type hold a `LogRequest`.
+    pub fn has_kind(kind: u8) -> bool {
+        matches!(kind, kind::LOG_WRITE | kind::LOG_READ | kind::LOG_LIST)
+    }
+
+    /// Returns the request's frame type.
+    pub fn kind(&self) -> u8 {
+        match self {
+            LogRequest::Write(_) => kind::LOG_WRITE,
+            LogRequest::Read(_) => kind::LOG_READ,
+            LogRequest::List(_) => kind::LOG_LIST,
+        }
+    }
+
+    /// Decodes the body of a frame of type `kind`.
+    pub fn decode(kind: u8, body: Bytes) -> Result<LogRequest, DecodeError> {
+        let mut reader = Reader::new(body);
+        let request = match kind {
+            kind::LOG_WRITE => LogRequest::Write(LogWrite {
+                origin: Origin::read(&mut reader)?,
+                operations: Operation::read_list(&mut reader, 0)?,
+                log_operations: reader.list("log operations", LogOperation::read)?,
+            }),
+            kind::LOG_READ => LogRequest::Read(LogRead {
+                log: reader.bytes("log")?,
+                id: reader.u64("id")?,
+                start: LogStart::read(&mut reader)?,
+                wait: reader.bool("wait")?,
+            }),
+            kind::LOG_LIST => LogRequest::List(KeyRange::read(&mut reader)?),
+            _ => return Err(DecodeError::UnknownKind { kind }),
+        };
+        reader.finish()?;
+        Ok(request)
+    }
+
+    /// Appends this request to `out` as a complete frame. `if_not_leader` tells a follower whether
+    /// to reject a write or forward it.
+    pub fn encode_for(&self, if_not_leader: IfNotLeader, request_id: u64, out: &mut BytesMut) {
+        frame::encode_request(self.kind(), if_not_leader, request_id, out, |out| match self {
+            LogRequest::Write(LogWrite { origin, operations, log_operations }) => {
+                origin.encode_body(out);
+                put_list(out, operations, |out, operation| operation.encode_body(out));
+                put_list(out, log_operations, |out, operation| operation.encode_body(out));
+            }
+            LogRequest::Read(LogRead { log, id, start, wait }) => {
+                put_bytes(out, log);
+                out.put_u64_le(*id);
+                start.encode_body(out);
+                out.put_u8(u8::from(*wait));
+            }
+            LogRequest::List(names) => names.encode_body(out),
+        });
+    }
+
+    /// Checks the request against a node's limits. It does not decode batches.
+    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+        match self {
+            LogRequest::Write(write) => write.validate(limits),
+            LogRequest::Read(read) => check_log_name("log", &read.log),
+            LogRequest::List(names) => check_read_range(names, limits),
+        }
+    }
+}
+
+impl LogWrite {
+    /// Creates a write of one log, outside any session.
+    pub fn new(log: impl Into<Bytes>, actions: impl IntoIterator<Item = LogAction>) -> LogWrite {
+        let log = log.into();
+        let log_operations =
+            actions.into_iter().map(|action| LogOperation { log: log.clone(), action }).collect();
+        LogWrite { origin: Origin::NONE, operations: Vec::new(), log_operations }
+    }
+
+    /// Returns whether the write may be sent again after an attempt with an unknown outcome.
+    pub fn is_idempotent(&self) -> bool {
+        let mut actions = self.log_operations.iter().map(|operation| &operation.action);
+        let is_repeatable = |it: &LogAction| matches!(it, LogAction::Open { .. } | LogAction::Trim { .. });
+        self.origin.session != 0
+            || matches!(actions.clone().next(), Some(LogAction::Advance { .. }))
+            || self.operations.is_empty() && actions.all(is_repeatable)
+    }
+
+    /// Returns the total size of the batches, in bytes.
+    pub fn batch_bytes(&self) -> usize {
+        self.log_operations.iter().filter_map(|it| it.action.batch()).map(Bytes::len).sum()
+    }
+
+    fn validate(&self, limits: &Limits) -> Result<(), Error> {
+        self.origin.validate()?;
+        for operation in &self.operations {
+            let is_allowed = !matches!(
+                operation,
+                Operation::If { .. } | Operation::Read(_) | Operation::PutSequential { .. }
+            );
+            require(is_allowed, || {
+                "a write of a log cannot have an `if`, a read or a sequential put".to_owned()
+            })?;
+            operation.validate(limits)?;
+        }
+        let count = self.log_operations.len();
+        require(count > 0, || "a write of a log needs at least one log operation".to_owned())?;
+        for (index, operation) in self.log_operations.iter().enumerate() {
+            operation.validate()?;
+            let is_misplaced = matches!(operation.action, LogAction::Advance { .. } if index > 0)
+                || matches!(operation.action, LogAction::Open { .. } if count > 1);
+            require(!is_misplaced, || {
+                "an advance must be the first log operation, and an open the only one".to_owned()
+            })?;
+        }
+        let bytes = transaction::check_counts(&self.operations)?
+            + self.batch_bytes()
+            + count.saturating_sub(EXEMPT_OPERATIONS) * LOG_OPERATION_BYTES;
+        check_length("a write of a log", bytes, limits.value_bytes_max)
+    }
+}
+
+impl LogStart {
+    fn encode_body(self, out: &mut BytesMut) {
+        let (tag, number) = match self {
+            LogStart::Beginning => (0, None),
+            LogStart::Position(position) => (1, Some(position)),
+            LogStart::Time(time_ms) => (2, Some(time_ms)),
+            LogStart::End => (3, None),
+        };
+        out.put_u8(tag);
+        if let Some(number) = number {
+            out.put_u64_le(number);
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<LogStart, DecodeError> {
+        match reader.u8("start")? {
+            0 => Ok(LogStart::Beginning),
+            1 => reader.u64("position").map(LogStart::Position),
+            2 => reader.u64("time_ms").map(LogStart::Time),
+            3 => Ok(LogStart::End),
+            value => Err(DecodeError::BadField { field: "start", value: value.into() }),
+        }
+    }
+}
+
+

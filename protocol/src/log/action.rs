@@ -1,0 +1,306 @@
+//! The operations that change a log.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::name::check_log_name;
+use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
+use crate::error::Error;
+use crate::validate::require;
+
+/// One change of one log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogOperation {
+    /// The log's name.
+    pub log: Bytes,
+    /// The change.
+    pub action: LogAction,
+}
+
+/// The owner of a *cursor*: a record in a log that has an epoch and a progress.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum CursorKind {
+    /// A producer, whose progress is the number of its messages. A producer may have the empty name.
+    /// Each open then creates a new cursor, which expires an hour after its last use.
+    Producer,
+    /// A consumer, whose progress is the position from which it continues.
+    Consumer,
+}
+
+/// The limits beyond which the cluster trims a log. The default has no limits.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct LogRetention {
+    /// How long a message is retained, in milliseconds; 0 for no limit.
+    pub age_ms: u64,
+    /// The maximum [size](crate::LogStatus::bytes) of the log; 0 for no limit. The newest batch is
+    /// retained even if it is larger.
+    pub bytes: u64,
+}
+
+/// A change of a log. Append, open, move and retain create the log if it does not exist.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum LogAction {
+    /// Appends messages at consecutive positions.
+    Append {
+        /// The messages, from a [`BatchBuilder`](crate::BatchBuilder).
+        batch: Bytes,
+        /// The required position of the last message that was ever appended; 0 requires that there
+        /// is none.
+        last: Option<u64>,
+    },
+    /// Starts a new epoch of a cursor, which fences the earlier ones. The epoch is the revision of
+    /// the write. A new consumer starts at the beginning.
+    Open {
+        /// The owner of the cursor.
+        kind: CursorKind,
+        /// The cursor's name.
+        name: Bytes,
+    },
+    /// Stores a cursor's progress, and makes the whole write take effect once and in order.
+    Advance {
+        /// The owner of the cursor.
+        kind: CursorKind,
+        /// The cursor's name.
+        name: Bytes,
+        /// The revision of the open.
+        epoch: u64,
+        /// The number of earlier advances in this epoch.
+        sequence: u64,
+        /// The new progress.
+        progress: u64,
+    },
+    /// Sets a consumer's position, and fences the running consumer.
+    Move {
+        /// The consumer's name.
+        name: Bytes,
+        /// The new position. 0 means the beginning, and any position after the last message the end.
+        position: u64,
+    },
+    /// Deletes a cursor, if it exists.
+    Forget {
+        /// The owner of the cursor.
+        kind: CursorKind,
+        /// The cursor's name.
+        name: Bytes,
+        /// The epoch of a producer without a name, and otherwise 0.
+        epoch: u64,
+    },
+    /// Discards the messages below a position.
+    Trim {
+        /// The lowest position that stays.
+        before: u64,
+    },
+    /// Replaces both retention limits, and applies them.
+    Retain(LogRetention),
+    /// Deletes the log with its messages, retention, producers and consumers.
+    Delete,
+    /// Creates an empty log that only a restore can use. The restore's ID is the revision of the
+    /// write. The log of an unfinished restore is always replaced.
+    BeginRestore {
+        /// Whether to delete an existing log, instead of failing.
+        replace: bool,
+    },
+    /// Adds a batch after the ones that were restored so far.
+    RestoreBatch {
+        /// The restore's ID.
+        id: u64,
+        /// The position of the batch's last message.
+        position: u64,
+        /// The time of the batch, in milliseconds since the Unix epoch.
+        time_ms: u64,
+        /// The stored batch.
+        batch: Bytes,
+    },
+    /// Adds a named cursor, without an epoch.
+    RestoreCursor {
+        /// The restore's ID.
+        id: u64,
+        /// The owner of the cursor.
+        kind: CursorKind,
+        /// The cursor's name.
+        name: Bytes,
+        /// The cursor's progress.
+        progress: u64,
+    },
+    /// Makes a restored log available.
+    FinishRestore {
+        /// The restore's ID.
+        id: u64,
+        /// The position of the last batch that the source has deleted, or 0.
+        deleted: u64,
+        /// The position below which the source has trimmed all messages, or 0.
+        floor: u64,
+    },
+}
+
+impl LogAction {
+    /// Returns the batch that the action stores, if any.
+    pub fn batch(&self) -> Option<&Bytes> {
+        let (LogAction::Append { batch, .. } | LogAction::RestoreBatch { batch, .. }) = self else {
+            return None;
+        };
+        Some(batch)
+    }
+}
+
+impl LogOperation {
+    pub(super) fn validate(&self) -> Result<(), Error> {
+        check_log_name("log", &self.log)?;
+        match &self.action {
+            LogAction::Open { kind: CursorKind::Producer, name }
+            | LogAction::Advance { kind: CursorKind::Producer, name, .. }
+            | LogAction::Forget { kind: CursorKind::Producer, name, epoch: 1.. }
+                if name.is_empty() =>
+            {
+                Ok(())
+            }
+            LogAction::Open { kind, name }
+            | LogAction::Advance { kind, name, .. }
+            | LogAction::Forget { kind, name, .. }
+            | LogAction::RestoreCursor { kind, name, .. } => check_log_name(kind.name(), name),
+            LogAction::Move { name, .. } => check_log_name("consumer", name),
+            LogAction::RestoreBatch { position, .. }
+            | LogAction::FinishRestore { deleted: position, .. } => {
+                require(i64::try_from(*position).is_ok(), || {
+                    format!("invalid position {position}: the maximum is {}", i64::MAX)
+                })
+            }
+            LogAction::Append { .. }
+            | LogAction::Trim { .. }
+            | LogAction::Retain(_)
+            | LogAction::Delete
+            | LogAction::BeginRestore { .. } => Ok(()),
+        }
+    }
+
+    pub(super) fn encode_body(&self, out: &mut BytesMut) {
+        let cursor = |out: &mut BytesMut, tag, kind: &CursorKind, name: &[u8]| {
+            out.put_slice(&[tag, u8::from(*kind == CursorKind::Consumer)]);
+            put_bytes(out, name);
+        };
+        let numbers = |out: &mut BytesMut, numbers: &[&u64]| {
+            for number in numbers {
+                out.put_u64_le(**number);
+            }
+        };
+        put_bytes(out, &self.log);
+        match &self.action {
+            LogAction::Append { batch, last } => {
+                out.put_u8(0);
+                put_optional(out, *last, BufMut::put_u64_le);
+                put_bytes(out, batch);
+            }
+            LogAction::Open { kind, name } => cursor(out, 1, kind, name),
+            LogAction::Advance { kind, name, epoch, sequence, progress } => {
+                cursor(out, 2, kind, name);
+                numbers(out, &[epoch, sequence, progress]);
+            }
+            LogAction::Move { name, position } => {
+                out.put_u8(3);
+                put_bytes(out, name);
+                out.put_u64_le(*position);
+            }
+            LogAction::Forget { kind, name, epoch } => {
+                cursor(out, 4, kind, name);
+                out.put_u64_le(*epoch);
+            }
+            LogAction::Trim { before } => {
+                out.put_u8(5);
+                out.put_u64_le(*before);
+            }
+            LogAction::Retain(retention) => {
+                out.put_u8(6);
+                retention.encode_body(out);
+            }
+            LogAction::Delete => out.put_u8(7),
+            LogAction::BeginRestore { replace } => out.put_slice(&[8, u8::from(*replace)]),
+            LogAction::RestoreBatch { id, position, time_ms, batch } => {
+                out.put_u8(9);
+                numbers(out, &[id, position, time_ms]);
+                put_bytes(out, batch);
+            }
+            LogAction::RestoreCursor { id, kind, name, progress } => {
+                cursor(out, 10, kind, name);
+                numbers(out, &[id, progress]);
+            }
+            LogAction::FinishRestore { id, deleted, floor } => {
+                out.put_u8(11);
+                numbers(out, &[id, deleted, floor]);
+            }
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<LogOperation, DecodeError> {
+        let log = reader.bytes("log")?;
+        let action = match reader.u8("log operation")? {
+            0 => LogAction::Append {
+                last: reader.optional("last", |reader| reader.u64("last"))?,
+                batch: reader.bytes("batch")?,
+            },
+            1 => LogAction::Open { kind: CursorKind::read(reader)?, name: reader.bytes("name")? },
+            2 => LogAction::Advance {
+                kind: CursorKind::read(reader)?,
+                name: reader.bytes("name")?,
+                epoch: reader.u64("epoch")?,
+                sequence: reader.u64("sequence")?,
+                progress: reader.u64("progress")?,
+            },
+            3 => LogAction::Move { name: reader.bytes("name")?, position: reader.u64("position")? },
+            4 => LogAction::Forget {
+                kind: CursorKind::read(reader)?,
+                name: reader.bytes("name")?,
+                epoch: reader.u64("epoch")?,
+            },
+            5 => LogAction::Trim { before: reader.u64("before")? },
+            6 => LogAction::Retain(LogRetention::read(reader)?),
+            7 => LogAction::Delete,
+            8 => LogAction::BeginRestore { replace: reader.bool("replace")? },
+            9 => LogAction::RestoreBatch {
+                id: reader.u64("id")?,
+                position: reader.u64("position")?,
+                time_ms: reader.u64("time_ms")?,
+                batch: reader.bytes("batch")?,
+            },
+            10 => LogAction::RestoreCursor {
+                kind: CursorKind::read(reader)?,
+                name: reader.bytes("name")?,
+                id: reader.u64("id")?,
+                progress: reader.u64("progress")?,
+            },
+            11 => LogAction::FinishRestore {
+                id: reader.u64("id")?,
+                deleted: reader.u64("deleted")?,
+                floor: reader.u64("floor")?,
+            },
+            value => {
+                return Err(DecodeError::BadField { field: "log operation", value: value.into() });
+            }
+        };
+        Ok(LogOperation { log, action })
+    }
+}
+
+impl CursorKind {
+    /// Returns `producer` or `consumer`.
+    pub fn name(self) -> &'static str {
+        match self {
+            CursorKind::Producer => "producer",
+            CursorKind::Consumer => "consumer",
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<CursorKind, DecodeError> {
+        Ok(if reader.bool("cursor kind")? { CursorKind::Consumer } else { CursorKind::Producer })
+    }
+}
+
+impl LogRetention {
+    pub(super) fn encode_body(self, out: &mut BytesMut) {
+        out.put_u64_le(self.age_ms);
+        out.put_u64_le(self.bytes);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<LogRetention, DecodeError> {
+        Ok(LogRetention { age_ms: reader.u64("age_ms")?, bytes: reader.u64("bytes")? })
+    }
+}

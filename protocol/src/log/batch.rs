@@ -1,0 +1,311 @@
+//! The format of a batch, which is the same on the wire and on disk.
+//!
+//! ```text
+//! batch   := version: u8 (1), flags: u8 (0), span_count, span[span_count], message*
+//! span    := distance, count, age
+//! message := length, bytes
+//! ```
+//!
+//! Numbers without a type are unsigned LEB128 varints of minimal length. A batch does not contain its
+//! position and its time, which the cluster assigns. A *span* stands for `count` messages at
+//! consecutive positions: the last one is `distance` below the batch's position, and all are `age`
+//! milliseconds older than the batch. A producer writes one span, and a merge joins the spans of
+//! several batches.
+//!
+//! Invariants: a batch has a span, and a span has a message. The spans ascend without overlapping,
+//! their ages do not rise, and the last span has the distance 0 and the age 0.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+/// A batch of one message is at most this much longer than the message, in bytes.
+pub const BATCH_OVERHEAD_BYTES: usize = 16;
+
+const PREAMBLE: [u8; 2] = [1, 0];
+
+/// The space for the header of a batch with one span and fewer than 2^35 messages.
+const HEADER_BYTES_MAX: usize = 10;
+
+/// The reason why bytes are not a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BatchError {
+    /// The batch has another version, or flags.
+    #[error("the batch does not start with version 1 and no flags")]
+    Version,
+    /// A number is truncated, too large or not of minimal length.
+    #[error("the batch has a truncated or malformed number")]
+    Number,
+    /// The spans violate an invariant of the format.
+    #[error("the batch has no messages, or its spans are out of order")]
+    Spans,
+    /// The messages do not fill the rest of the batch exactly.
+    #[error("the batch's messages do not match their count and their lengths")]
+    Messages,
+}
+
+/// Packs messages into a batch of one span.
+#[derive(Clone, Debug, Default)]
+pub struct BatchBuilder {
+    /// Empty, or the space for the header followed by the messages.
+    bytes: Vec<u8>,
+    count: u64,
+}
+
+/// The totals of a batch's spans.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BatchSummary {
+    /// The number of spans.
+    pub spans: u64,
+    /// The number of messages.
+    pub count: u64,
+    /// How far the first message is below the last one.
+    pub extent: u64,
+}
+
+/// An encoded batch whose spans are valid.
+#[derive(Clone, Copy, Debug)]
+pub struct Batch<'a> {
+    bytes: &'a [u8],
+    summary: BatchSummary,
+    spans_offset: usize,
+    messages_offset: usize,
+}
+
+/// A message, with the place of its value in the encoded batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PackedMessage {
+    /// The message's position.
+    pub position: u64,
+    /// When the cluster stored the message, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The offsets of the value in the batch.
+    pub value: Range<usize>,
+}
+
+/// A cursor over the messages of a batch. It does not borrow the batch, so that a reader can keep
+/// both.
+#[derive(Clone, Debug)]
+pub struct Messages {
+    position: u64,
+    time_ms: u64,
+    span_offset: usize,
+    message_offset: usize,
+    /// The number of messages that are left in the batch.
+    left: u64,
+    /// The current span, with the number of messages that are left in it.
+    span: Span,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Span {
+    distance: u64,
+    count: u64,
+    age: u64,
+}
+
+impl BatchBuilder {
+    /// Creates an empty builder.
+    pub fn new() -> BatchBuilder {
+        BatchBuilder::default()
+    }
+
+    /// Creates an empty builder with memory for a batch of `bytes`.
+    pub fn with_capacity(bytes: usize) -> BatchBuilder {
+        BatchBuilder { bytes: Vec::with_capacity(bytes), count: 0 }
+    }
+
+    /// Adds a message. The batch grows by less than [`BATCH_OVERHEAD_BYTES`] more than its length.
+    #[inline]
+    pub fn push(&mut self, message: &[u8]) {
+        if self.count == 0 {
+            self.bytes.resize(HEADER_BYTES_MAX, 0);
+        }
+        put_number(&mut self.bytes, message.len() as u64);
+        self.bytes.extend_from_slice(message);
+        self.count += 1;
+    }
+
+    /// Returns the number of messages.
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns an upper bound on the size of the batch, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the encoded batch, or `None` if it has no message.
+    pub fn finish(self) -> Option<Bytes> {
+        let BatchBuilder { mut bytes, count } = self;
+        let mut header = PREAMBLE.to_vec();
+        put_number(&mut header, 1);
+        Span { distance: 0, count, age: 0 }.write(&mut header);
+        let start = HEADER_BYTES_MAX.checked_sub(header.len())?;
+        bytes.get_mut(start..HEADER_BYTES_MAX)?.copy_from_slice(&header);
+        Some(Bytes::from(bytes).slice(start..))
+    }
+}
+
+impl<'a> Batch<'a> {
+    /// Validates the spans of a batch. [`Batch::check`] validates its messages.
+    pub fn open(bytes: &'a [u8]) -> Result<Batch<'a>, BatchError> {
+        if !bytes.starts_with(&PREAMBLE) {
+            return Err(BatchError::Version);
+        }
+        let mut offset = PREAMBLE.len();
+        let spans = read_number(bytes, &mut offset)?;
+        let (spans_offset, mut summary) = (offset, BatchSummary { spans, count: 0, extent: 0 });
+        let mut previous = None::<Span>;
+        for _ in 0..spans {
+            let span = Span::read(bytes, &mut offset)?;
+            let extent = span.extent().ok_or(BatchError::Spans)?;
+            match previous.replace(span) {
+                None => summary.extent = extent,
+                Some(it) if it.distance > extent && it.age >= span.age => {}
+                Some(_) => return Err(BatchError::Spans),
+            }
+            summary.count = summary.count.saturating_add(span.count);
+        }
+        if !previous.is_some_and(|last| last.distance == 0 && last.age == 0) {
+            return Err(BatchError::Spans);
+        }
+        if summary.count > (bytes.len() - offset) as u64 {
+            return Err(BatchError::Messages);
+        }
+        Ok(Batch { bytes, summary, spans_offset, messages_offset: offset })
+    }
+
+    /// Checks that the messages fill the rest of the batch.
+    pub fn check(&self) -> Result<(), BatchError> {
+        let mut offset = self.messages_offset;
+        for _ in 0..self.summary.count {
+            read_value(self.bytes, &mut offset)?;
+        }
+        if offset == self.bytes.len() { Ok(()) } else { Err(BatchError::Messages) }
+    }
+
+    /// Returns the totals of the spans.
+    pub fn summary(&self) -> BatchSummary {
+        self.summary
+    }
+
+    /// Returns a cursor over the messages, given the batch's position and time.
+    pub fn messages(&self, position: u64, time_ms: u64) -> Messages {
+        let (span_offset, message_offset) = (self.spans_offset, self.messages_offset);
+        let (left, span) = (self.summary.count, Span::default());
+        Messages { position, time_ms, span_offset, message_offset, left, span }
+    }
+
+    /// Returns the position of the first message that has at least `position_min` and `time_ms_min`,
+    /// given the batch's position and time. Visits only the spans.
+    pub fn seek(&self, (position, time_ms): (u64, u64), (position_min, time_ms_min): (u64, u64)) -> Option<u64> {
+        self.spans().find_map(|span| {
+            let last = position.checked_sub(span.distance)?;
+            let is_match = last >= position_min && time_ms.saturating_sub(span.age) >= time_ms_min;
+            is_match.then(|| last.saturating_sub(span.count - 1).max(position_min))
+        })
+    }
+
+    fn spans(&self) -> impl Iterator<Item = Span> {
+        let mut offset = self.spans_offset;
+        (0..self.summary.spans).map_while(move |_| Span::read(self.bytes, &mut offset).ok())
+    }
+}
+
+impl Messages {
+    /// Returns the next message of `batch`, which must be the one that this cursor came from.
+    #[inline]
+    pub fn next(&mut self, batch: &[u8]) -> Result<Option<PackedMessage>, BatchError> {
+        if self.left == 0 {
+            let is_complete = self.message_offset == batch.len();
+            return if is_complete { Ok(None) } else { Err(BatchError::Messages) };
+        }
+        if self.span.count == 0 {
+            self.span = Span::read(batch, &mut self.span_offset)?;
+        }
+        let position = self.span.extent().and_then(|extent| self.position.checked_sub(extent));
+        let position = position.ok_or(BatchError::Spans)?;
+        let value = read_value(batch, &mut self.message_offset)?;
+        self.left -= 1;
+        self.span.count -= 1;
+        Ok(Some(PackedMessage { position, time_ms: self.time_ms.saturating_sub(self.span.age), value }))
+    }
+}
+
+impl Span {
+    /// Returns how far the first message is below the batch's position, or `None` if there is none.
+    #[inline]
+    fn extent(self) -> Option<u64> {
+        self.distance.checked_add(self.count.checked_sub(1)?)
+    }
+
+    fn read(bytes: &[u8], offset: &mut usize) -> Result<Span, BatchError> {
+        let mut number = || read_number(bytes, offset);
+        Ok(Span { distance: number()?, count: number()?, age: number()? })
+    }
+
+    fn write(self, out: &mut Vec<u8>) {
+        for number in [self.distance, self.count, self.age] {
+            put_number(out, number);
+        }
+    }
+}
+
+/// Joins consecutive batches of a log, each given with its position and time. The result has the
+/// position and time of the last one, and its messages keep theirs.
+pub fn merge_batches(batches: &[(u64, u64, &[u8])]) -> Result<Bytes, BatchError> {
+    let &(last_position, last_time_ms, _) = batches.last().ok_or(BatchError::Spans)?;
+    let (mut span_count, mut spans, mut messages) = (0, Vec::new(), Vec::new());
+    for &(position, time_ms, bytes) in batches {
+        let batch = Batch::open(bytes)?;
+        let below = |last: u64, own: u64, more: u64| {
+            last.checked_sub(own).and_then(|it| it.checked_add(more)).ok_or(BatchError::Spans)
+        };
+        for span in batch.spans() {
+            let distance = below(last_position, position, span.distance)?;
+            Span { distance, age: below(last_time_ms, time_ms, span.age)?, ..span }.write(&mut spans);
+        }
+        span_count += batch.summary.spans;
+        messages.push(bytes.get(batch.messages_offset..).unwrap_or_default());
+    }
+    let mut header = PREAMBLE.to_vec();
+    put_number(&mut header, span_count);
+    let merged = [&[&header[..], &spans[..]], &messages[..]].concat().concat();
+    Batch::open(&merged)?.check()?;
+    Ok(merged.into())
+}
+
+#[inline]
+fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push((number & 0x7f) as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push((number & 0x7f) as u8);
+}
+
+#[inline]
+fn read_number(bytes: &[u8], offset: &mut usize) -> Result<u64, BatchError> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *bytes.get(*offset).ok_or(BatchError::Number)?;
+        *offset += 1;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            let is_canonical = shift == 0 || byte > 0 && number >> shift == u64::from(byte);
+            return if is_canonical { Ok(number) } else { Err(BatchError::Number) };
+        }
+    }
+    Err(BatchError::Number)
+}
+
+#[inline]
+fn read_value(bytes: &[u8], offset: &mut usize) -> Result<Range<usize>, BatchError> {
+    let length = usize::try_from(read_number(bytes, offset)?).ok();
+    let end = length.and_then(|it| offset.checked_add(it)).filter(|end| *end <= bytes.len());
+    let end = end.ok_or(BatchError::Messages)?;
+    Ok(std::mem::replace(offset, end)..end)
+}

@@ -1,0 +1,224 @@
+//! The responses to the requests for logs.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::action::LogRetention;
+use crate::codec::{DecodeError, Reader, put_bytes, put_list};
+use crate::{frame, kind};
+
+/// The response to a [`LogRequest`](crate::LogRequest) that has succeeded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum LogResponse {
+    /// A write has been applied.
+    Written {
+        /// The store's revision after the write. For a repeated advance, it may be a later one.
+        revision: u64,
+        /// The position of the first appended message, the progress of an opened cursor, or 0.
+        number: u64,
+        /// The node's size limit for a write, and so for a batch, in bytes.
+        bytes_max: u32,
+    },
+    /// The next messages of a log.
+    Page(LogPage),
+    /// One page of logs, sorted by name.
+    List {
+        /// The logs.
+        logs: Vec<LogStatus>,
+        /// Whether more logs follow the last one.
+        more: bool,
+    },
+}
+
+/// Consecutive batches of a log. A page with a batch has at least one message from `start` on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogPage {
+    /// Distinguishes the log from earlier ones with its name; 0 if it does not exist.
+    pub id: u64,
+    /// The reader skips the messages of the first batch below this position.
+    pub start: u64,
+    /// The position from which the next page is read; at least 1.
+    pub next: u64,
+    /// Whether the log has further messages.
+    pub more: bool,
+    /// The batches, in order.
+    pub batches: Vec<StoredBatch>,
+}
+
+/// A batch with its place in a log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoredBatch {
+    /// The position of the last message.
+    pub position: u64,
+    /// The time of the last message, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The encoded [`Batch`](crate::Batch).
+    pub bytes: Bytes,
+}
+
+/// The extent, retention and consumers of a log.
+///
+/// A count that starts within a merged batch is interpolated, and may be off by a part of that batch.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LogStatus {
+    /// The log's name.
+    pub name: Bytes,
+    /// The position at which the retained messages begin, or 0 if there are none.
+    pub first: u64,
+    /// The position of the last message that was appended, even if it is trimmed; 0 if there is none.
+    pub last: u64,
+    /// The number of retained messages.
+    pub messages: u64,
+    /// The size of the stored batches as they were appended, in bytes.
+    pub bytes: u64,
+    /// The retention limits.
+    pub retention: LogRetention,
+    /// Whether an unfinished restore makes the log unavailable.
+    pub is_restoring: bool,
+    /// The number of named producers.
+    pub producers: u64,
+    /// The consumers, sorted by name.
+    pub consumers: Vec<ConsumerStatus>,
+}
+
+/// The progress of a named consumer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConsumerStatus {
+    /// The consumer's name.
+    pub name: Bytes,
+    /// The position from which the consumer continues.
+    pub position: u64,
+    /// The number of retained messages from that position on.
+    pub lag: u64,
+}
+
+impl LogResponse {
+    /// Returns whether frames of this type hold a `LogResponse`.
+    pub fn has_kind(kind: u8) -> bool {
+        matches!(kind, kind::LOG_WRITTEN | kind::LOG_PAGE | kind::LOG_STATUSES)
+    }
+
+    /// Returns the response's frame type.
+    pub fn kind(&self) -> u8 {
+        match self {
+            LogResponse::Written { .. } => kind::LOG_WRITTEN,
+            LogResponse::Page(_) => kind::LOG_PAGE,
+            LogResponse::List { .. } => kind::LOG_STATUSES,
+        }
+    }
+
+    /// Decodes the body of a frame of type `kind`. Batches share the body's buffer.
+    pub fn decode(kind: u8, body: Bytes) -> Result<LogResponse, DecodeError> {
+        let mut reader = Reader::new(body);
+        let response = match kind {
+            kind::LOG_WRITTEN => LogResponse::Written {
+                revision: reader.u64("revision")?,
+                number: reader.u64("number")?,
+                bytes_max: reader.u32("bytes_max")?,
+            },
+            kind::LOG_PAGE => LogResponse::Page(LogPage {
+                id: reader.u64("id")?,
+                start: reader.u64("start")?,
+                next: reader.u64("next")?,
+                more: reader.bool("more")?,
+                batches: reader.list("batches", StoredBatch::read)?,
+            }),
+            kind::LOG_STATUSES => LogResponse::List {
+                more: reader.bool("more")?,
+                logs: reader.list("logs", LogStatus::read)?,
+            },
+            _ => return Err(DecodeError::UnknownKind { kind }),
+        };
+        reader.finish()?;
+        Ok(response)
+    }
+
+    /// Appends this response to `out` as a complete frame.
+    pub fn encode_into(&self, request_id: u64, out: &mut BytesMut) {
+        frame::encode(self.kind(), request_id, out, |out| match self {
+            LogResponse::Written { revision, number, bytes_max } => {
+                out.put_u64_le(*revision);
+                out.put_u64_le(*number);
+                out.put_u32_le(*bytes_max);
+            }
+            LogResponse::Page(page) => {
+                out.reserve(page.batches.iter().map(StoredBatch::encoded_bytes).sum::<usize>() + 32);
+                for number in [page.id, page.start, page.next] {
+                    out.put_u64_le(number);
+                }
+                out.put_u8(u8::from(page.more));
+                put_list(out, &page.batches, |out, batch| batch.encode_body(out));
+            }
+            LogResponse::List { logs, more } => {
+                out.put_u8(u8::from(*more));
+                put_list(out, logs, |out, log| log.encode_body(out));
+            }
+        });
+    }
+}
+
+impl StoredBatch {
+    /// The encoded size of the fields other than the batch, in bytes.
+    pub const OVERHEAD_BYTES: usize = 20;
+
+    /// Returns the size of the batch in a page, in bytes.
+    pub fn encoded_bytes(&self) -> usize {
+        StoredBatch::OVERHEAD_BYTES + self.bytes.len()
+    }
+
+    fn encode_body(&self, out: &mut BytesMut) {
+        out.put_u64_le(self.position);
+        out.put_u64_le(self.time_ms);
+        put_bytes(out, &self.bytes);
+    }
+
+    fn read(reader: &mut Reader) -> Result<StoredBatch, DecodeError> {
+        Ok(StoredBatch {
+            position: reader.u64("position")?,
+            time_ms: reader.u64("time_ms")?,
+            bytes: reader.bytes("batch")?,
+        })
+    }
+}
+
+impl LogStatus {
+    /// Returns the size of the status in a page, in bytes.
+    pub fn encoded_bytes(&self) -> usize {
+        65 + self.name.len() + self.consumers.iter().map(|it| 20 + it.name.len()).sum::<usize>()
+    }
+
+    fn encode_body(&self, out: &mut BytesMut) {
+        put_bytes(out, &self.name);
+        for number in [self.first, self.last, self.messages, self.bytes] {
+            out.put_u64_le(number);
+        }
+        self.retention.encode_body(out);
+        out.put_u8(u8::from(self.is_restoring));
+        out.put_u64_le(self.producers);
+        put_list(out, &self.consumers, |out, consumer| {
+            put_bytes(out, &consumer.name);
+            out.put_u64_le(consumer.position);
+            out.put_u64_le(consumer.lag);
+        });
+    }
+
+    fn read(reader: &mut Reader) -> Result<LogStatus, DecodeError> {
+        Ok(LogStatus {
+            name: reader.bytes("name")?,
+            first: reader.u64("first")?,
+            last: reader.u64("last")?,
+            messages: reader.u64("messages")?,
+            bytes: reader.u64("bytes")?,
+            retention: LogRetention::read(reader)?,
+            is_restoring: reader.bool("restoring")?,
+            producers: reader.u64("producers")?,
+            consumers: reader.list("consumers", |reader| {
+                Ok(ConsumerStatus {
+                    name: reader.bytes("consumer")?,
+                    position: reader.u64("position")?,
+                    lag: reader.u64("lag")?,
+                })
+            })?,
+        })
+    }
+}
