@@ -81,7 +81,7 @@ func (kv KV) AppendBatch(ctx context.Context, prefix string, values [][]byte, op
 // reachable for [Config.Timeout]. To continue, follow from the last position plus 1.
 func (c *Client) Follow(ctx context.Context, prefix string, from uint64) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		reader := logReader{client: c, prefix: prefix, next: from}
+		reader := recordReader{client: c, prefix: prefix, next: from}
 		err := reader.read(ctx, yield)
 		for errors.Is(err, ErrCompacted) {
 			err = reader.read(ctx, yield)
@@ -92,7 +92,7 @@ func (c *Client) Follow(ctx context.Context, prefix string, from uint64) iter.Se
 	}
 }
 
-type logReader struct {
+type recordReader struct {
 	client *Client
 	prefix string
 	// next is the lowest position that may be yielded.
@@ -100,7 +100,7 @@ type logReader struct {
 }
 
 // read scans the log at one revision, and watches it from there. It returns nil if yield stops it.
-func (r *logReader) read(ctx context.Context, yield func(Record, error) bool) error {
+func (r *recordReader) read(ctx context.Context, yield func(Record, error) bool) error {
 	// The colon follows the digit 9.
 	keys := Between(RecordKey(r.prefix, r.next), r.prefix+":")
 	watcher := r.client.mirror(watchRequest{keys: keys, only: onlyPuts})
