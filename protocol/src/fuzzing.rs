@@ -1,4 +1,4 @@
-//! The entry point shared by the fuzz target and its corpus test. No input may cause a panic.
+//! The entry points shared by the fuzz targets and their corpus tests. No input may cause a panic.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -7,8 +7,9 @@ use bytes::BytesMut;
 use crate::frame::{self, Frame};
 use crate::kind;
 use crate::{
-    Append, BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello,
-    Limits, Request, Response, StreamRequest, StreamResponse, Welcome,
+    Append, Batch, BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX,
+    Hello, Limits, LogRequest, LogResponse, Request, Response, StreamRequest, StreamResponse,
+    Welcome, merge_batches,
 };
 
 /// Decodes `data` as every message type, and asserts that decoded messages survive a round trip.
@@ -21,6 +22,38 @@ pub fn frame_decode(data: &[u8]) {
         }
     }
     decode_unframed_body(data);
+}
+
+/// Decodes `data` as a batch of a log, and asserts that the server's check, a reader, a seek and a
+/// merge agree on it.
+pub fn batch_decode(data: &[u8]) {
+    let Ok(batch) = Batch::open(data) else {
+        return;
+    };
+    // A faulty server can send a batch whose spans reach below position 0 or time 0.
+    let mut cursor = batch.messages(1, 1);
+    while let Ok(Some(_)) = cursor.next(data) {}
+
+    let place @ (position, time_ms) = (u64::MAX, u64::MAX);
+    let (mut cursor, mut messages) = (batch.messages(position, time_ms), Vec::new());
+    let end = loop {
+        match cursor.next(data) {
+            Ok(Some(message)) => messages.push(message),
+            Ok(None) => break Ok(()),
+            Err(error) => break Err(error),
+        }
+    };
+    assert_eq!(end, batch.check());
+    let merged = merge_batches(&[(position, time_ms, data)]);
+    assert_eq!(merged.as_deref().ok(), end.is_ok().then_some(data));
+    if end.is_err() {
+        return;
+    }
+    assert_eq!(messages.len() as u64, batch.summary().count);
+    assert!(messages.is_sorted_by(|a, b| a.position < b.position && a.time_ms <= b.time_ms));
+    assert_eq!(batch.seek(place, (0, 0)), Some(position - batch.summary().extent));
+    let middle = messages.get(messages.len() / 2).expect("a batch has a message");
+    assert_eq!(batch.seek(place, (middle.position, middle.time_ms)), Some(middle.position));
 }
 
 /// Wraps `data` in a valid frame, using its first byte as the type, so that the fuzzer reaches the
@@ -75,6 +108,16 @@ fn decode_as_every_type(frame: &Frame) {
     }
     if let Ok(response) = BulkResponse::decode(kind, frame.body.clone()) {
         assert!(BulkResponse::has_kind(kind) && response.kind() == kind);
+        round_trip(frame, |id, out| response.encode_into(id, out));
+    }
+    if let Ok(request) = LogRequest::decode(kind, frame.body.clone()) {
+        assert!(LogRequest::has_kind(kind) && request.kind() == kind);
+        let result = request.validate(&Limits::default());
+        assert!(result.is_ok() || result.is_err_and(|error| !error.message.is_empty()));
+        round_trip(frame, |id, out| request.encode_for(frame::IfNotLeader::Refuse, id, out));
+    }
+    if let Ok(response) = LogResponse::decode(kind, frame.body.clone()) {
+        assert!(LogResponse::has_kind(kind) && response.kind() == kind);
         round_trip(frame, |id, out| response.encode_into(id, out));
     }
     if let Ok(request) = StreamRequest::decode(kind, frame.body.clone()) {

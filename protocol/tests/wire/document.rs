@@ -34,7 +34,7 @@ fn every_example_of_the_document_is_a_golden_message() {
         assert_eq!(bytes, message.encode(), "{name}");
         examples += 1;
     }
-    assert_eq!(examples, 5);
+    assert_eq!(examples, 6);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 80] = [
+pub(crate) const KINDS: [(u8, &str); 86] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -99,6 +99,9 @@ pub(crate) const KINDS: [(u8, &str); 80] = [
     (kind::REMOVE_QUOTA, "RemoveQuota"),
     (kind::QUOTAS, "Quotas"),
     (kind::CLIENTS, "Clients"),
+    (kind::LOG_WRITE, "LogWrite"),
+    (kind::LOG_READ, "LogRead"),
+    (kind::LOG_LIST, "LogList"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -130,6 +133,9 @@ pub(crate) const KINDS: [(u8, &str); 80] = [
     (kind::LEASE_LIST, "LeaseList"),
     (kind::QUOTA_LIST, "QuotaList"),
     (kind::CLIENT_LIST, "ClientList"),
+    (kind::LOG_WRITTEN, "LogWritten"),
+    (kind::LOG_PAGE, "LogPage"),
+    (kind::LOG_STATUSES, "LogStatuses"),
     (kind::ERROR, "Error"),
 ];
 
@@ -157,7 +163,9 @@ fn documented_version_table_lists_new_requests() {
                 Message::StreamRequest(request) => (request.kind(), StreamRequest::SINCE),
                 Message::BulkRequest(request) => (request.kind(), request.since()),
                 Message::Append(_) => (kind::APPEND, protocol::Append::SINCE),
+                Message::LogRequest(request) => (request.kind(), protocol::LogRequest::SINCE),
                 Message::Hello(_)
+                | Message::LogResponse(_)
                 | Message::BulkResponse(_)
                 | Message::Welcome(_)
                 | Message::Response(_)
@@ -190,6 +198,10 @@ fn documented_limits_match_code() {
         ("time to live", protocol::SESSION_TTL_MS_MAX),
         ("time to live", protocol::SESSION_TTL_MS_DEFAULT),
         ("unanswered requests", protocol::SESSION_WINDOW),
+        ("name of a log", protocol::LOG_NAME_BYTES_MAX as u64),
+        ("consumers of a log", protocol::LOG_CONSUMERS_MAX),
+        ("a write of logs", protocol::LOG_OPERATION_BYTES as u64),
+        ("unanswered writes of a cursor", protocol::CURSOR_WINDOW as u64),
         ("a page of a range", protocol::RANGE_PAGE_BYTES_MAX as u64),
     ] {
         let line = document.lines().find(|line| line.starts_with(&format!("| {row}")));

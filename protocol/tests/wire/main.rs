@@ -4,10 +4,13 @@
 // Use the same crate name as the rest of the workspace.
 extern crate holdfast_protocol as protocol;
 
+mod batches;
 mod corpus;
 mod document;
 mod frames;
 mod golden;
+mod log_samples;
+mod logs;
 mod messages;
 mod public_names;
 mod samples;

@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use protocol::{
     BulkRequest, BulkResponse, Certainty, ChangePosition, Consistency, ConsumerOffset, DecodeError,
     Error, ErrorCode, Event, EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange,
-    LABEL_BYTES_MAX, LeaderHint, Limits, LockClaimant, LockHolder, LockMode, LockStatus, Order,
-    Origin, RangeItem, Request, Response, SESSION_TTL_MS_MAX, Scan, Stat, StreamRequest,
-    StreamResponse, Wait, Watch, frame, fuzzing, kind,
+    LABEL_BYTES_MAX, LeaderHint, Limits, LockClaimant, LockHolder, LockMode, LockStatus,
+    LogRequest, LogResponse, Order, Origin, RangeItem, Request, Response, SESSION_TTL_MS_MAX, Scan,
+    Stat, StreamRequest, StreamResponse, Wait, Watch, frame, fuzzing, kind,
 };
 
 use crate::samples;
@@ -426,15 +426,27 @@ fn every_frame_type_has_at_most_one_decoder() {
         let bulk_response = knows(BulkResponse::decode(kind, Bytes::new()).err());
         assert_eq!(bulk_request, BulkRequest::has_kind(kind), "{kind:#04x}");
         assert_eq!(bulk_response, BulkResponse::has_kind(kind), "{kind:#04x}");
-        let decoders =
-            [request, response, stream_request, stream_response, bulk_request, bulk_response];
+        let log_request = knows(LogRequest::decode(kind, Bytes::new()).err());
+        let log_response = knows(LogResponse::decode(kind, Bytes::new()).err());
+        assert_eq!(log_request, LogRequest::has_kind(kind), "{kind:#04x}");
+        assert_eq!(log_response, LogResponse::has_kind(kind), "{kind:#04x}");
+        let decoders = [
+            request,
+            response,
+            stream_request,
+            stream_response,
+            bulk_request,
+            bulk_response,
+            log_request,
+            log_response,
+        ];
         assert!(decoders.into_iter().filter(|knows| *knows).count() <= 1, "{kind:#04x}");
     }
 }
 
 /// Every error code with its wire number and name. Clients and scripts depend on these numbers and
 /// names. Add rows; never change one.
-const STABLE_ERROR_CODES: [(ErrorCode, u16, &str); 30] = [
+const STABLE_ERROR_CODES: [(ErrorCode, u16, &str); 32] = [
     (ErrorCode::BadFrame, 100, "bad_frame"),
     (ErrorCode::BadRequest, 101, "bad_request"),
     (ErrorCode::UnsupportedVersion, 102, "unsupported_version"),
@@ -458,11 +470,13 @@ const STABLE_ERROR_CODES: [(ErrorCode, u16, &str); 30] = [
     (ErrorCode::SequenceReused, 305, "sequence_reused"),
     (ErrorCode::TokenPassed, 306, "token_passed"),
     (ErrorCode::LimitDiffers, 307, "limit_differs"),
+    (ErrorCode::Fenced, 308, "fenced"),
     (ErrorCode::Compacted, 400, "compacted"),
     (ErrorCode::FutureRevision, 401, "future_revision"),
     (ErrorCode::ConditionFailed, 402, "condition_failed"),
     (ErrorCode::NotACounter, 403, "not_a_counter"),
     (ErrorCode::NotEmpty, 404, "not_empty"),
+    (ErrorCode::MessagesMissed, 405, "messages_missed"),
     (ErrorCode::Internal, 500, "internal"),
     (ErrorCode::Corrupt, 501, "corrupt"),
 ];
@@ -662,19 +676,19 @@ fn oversized_session_label_is_rejected() {
 #[test]
 fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
-    assert_eq!(code(&Hello::new("c")), Ok(9));
-    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(9));
-    for version_max in 1..=9 {
+    assert_eq!(code(&Hello::new("c")), Ok(10));
+    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(10));
+    for version_max in 1..=10 {
         assert_eq!(code(&Hello { version_max, ..Hello::new("c") }), Ok(version_max));
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };
     assert_eq!(code(&other), Err(ErrorCode::WrongCluster));
-    for (version_min, version_max) in [(10, 11), (0, 0), (2, 1)] {
+    for (version_min, version_max) in [(11, 12), (0, 0), (2, 1)] {
         let foreign = Hello { version_min, version_max, ..Hello::new("c") };
         assert_eq!(code(&foreign), Err(ErrorCode::UnsupportedVersion));
     }
-    let wide = Hello { version_min: 1, version_max: 10, ..Hello::new("c") };
-    assert_eq!(code(&wide), Ok(9));
+    let wide = Hello { version_min: 1, version_max: 11, ..Hello::new("c") };
+    assert_eq!(code(&wide), Ok(10));
 }
 
 #[test]

@@ -5,11 +5,14 @@ use protocol::{
     Append, BulkRequest, BulkResponse, Certainty, ChangePosition, ClientLoad, Condition,
     Consistency, ConsumerOffset, DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter,
     Hello, ImportBatch, ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint,
-    LeaseStatus, Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange,
-    MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin,
-    PeerState, PeerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, Request,
-    Response, Role, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, Welcome,
+    LeaseStatus, Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, LogRequest,
+    LogResponse, MemberChange, MemberRole, MemberStatus, Members, NodeStatus, Operation,
+    OperationResult, Order, Origin, PeerState, PeerStatus, Property, Quota, QuotaScope,
+    QuotaStatus, RangeItem, Relation, Request, Response, Role, Scan, Stat, StreamRequest,
+    StreamResponse, Wait, Watch, Welcome,
 };
+
+use crate::log_samples;
 
 /// A message in either direction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,6 +26,8 @@ pub(crate) enum Message {
     StreamResponse(StreamResponse),
     BulkRequest(BulkRequest),
     BulkResponse(BulkResponse),
+    LogRequest(LogRequest),
+    LogResponse(LogResponse),
 }
 
 /// The request ID with which every sample message is encoded.
@@ -39,6 +44,10 @@ impl Message {
             Message::Append(append) => {
                 append.encode_for(protocol::IfNotLeader::Refuse, REQUEST_ID, &mut out);
             }
+            Message::LogRequest(request) => {
+                request.encode_for(protocol::IfNotLeader::Refuse, REQUEST_ID, &mut out);
+            }
+            Message::LogResponse(response) => response.encode_into(REQUEST_ID, &mut out),
             Message::BulkRequest(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::BulkResponse(response) => response.encode_into(REQUEST_ID, &mut out),
             Message::StreamRequest(request) => request.encode_into(REQUEST_ID, &mut out),
@@ -62,6 +71,8 @@ impl Message {
             Message::Request(_) => Request::decode(kind, body).map(Message::Request),
             Message::Response(_) => Response::decode(kind, body).map(Message::Response),
             Message::Append(_) => Append::decode(body).map(Message::Append),
+            Message::LogRequest(_) => LogRequest::decode(kind, body).map(Message::LogRequest),
+            Message::LogResponse(_) => LogResponse::decode(kind, body).map(Message::LogResponse),
             Message::BulkRequest(_) => BulkRequest::decode(kind, body).map(Message::BulkRequest),
             Message::BulkResponse(_) => BulkResponse::decode(kind, body).map(Message::BulkResponse),
             Message::StreamRequest(_) => {
@@ -96,6 +107,10 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(replies);
     samples.extend(streams());
     samples.extend(bulk());
+    let requests = log_samples::requests().into_iter();
+    samples.extend(requests.map(|(name, request)| (name, Message::LogRequest(request))));
+    let responses = log_samples::responses().into_iter();
+    samples.extend(responses.map(|(name, response)| (name, Message::LogResponse(response))));
     let operations = vec![
         Operation::Require(Condition::holds("orders", 7)),
         Operation::put_sequential(Lifetime::Endless, "orders/", "paid"),
@@ -115,6 +130,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let version_6 = Hello { version_max: 6, ..newest.clone() };
     let version_7 = Hello { version_max: 7, ..newest.clone() };
     let version_8 = Hello { version_max: 8, ..newest.clone() };
+    let version_9 = Hello { version_max: 9, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -137,7 +153,8 @@ fn handshake() -> Vec<(&'static str, Message)> {
         ("hello_version_6", Message::Hello(version_6)),
         ("hello_version_7", Message::Hello(version_7)),
         ("hello_version_8", Message::Hello(version_8)),
-        ("hello_version_9", Message::Hello(newest)),
+        ("hello_version_9", Message::Hello(version_9)),
+        ("hello_version_10", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
         ("welcome_version_3", third),
