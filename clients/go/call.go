@@ -53,6 +53,8 @@ type operation struct {
 	detached bool
 	// stream receives the frames that follow the reply.
 	stream *stream
+	// turn, if set, orders the call's attempts after those of another call.
+	turn *turn
 
 	// session numbers the request, so that the cluster executes it once.
 	session *Session
@@ -211,6 +213,9 @@ func (c *call) run(ctx context.Context) *Error {
 // try repeats attempts until the call has a reply, or an error that the protocol calls final.
 func (c *call) try(ctx context.Context) *Error {
 	for {
+		if c.turn != nil && !c.wait(c.turn.ready()) {
+			return c.interruption(ctx, "the previous batch")
+		}
 		conn, err := c.connect(ctx)
 		if err != nil {
 			return err
@@ -257,6 +262,9 @@ func (c *call) connect(ctx context.Context) (*conn, *Error) {
 func (c *call) exchange(conn *conn) *Error {
 	c.attempt = attempt{body: c.attempt.body[:0]}
 	conn.submit(c)
+	if c.turn != nil {
+		c.turn.submitted()
+	}
 	if !c.wait(c.done) && !conn.abandon(c) {
 		<-c.done
 	}
@@ -381,8 +389,14 @@ func (c *call) final(failure *Error) *Error {
 	switch {
 	case c.effect == readOnly:
 		return failure.with(NotDone)
-	case c.maybeDone && failure.Certainty == NotDone && !failure.Code.fromLog():
+	case c.maybeDone && failure.Certainty == NotDone && !c.coversAllAttempts(failure.Code):
 		return failure.with(Unknown)
 	}
 	return failure.with(failure.Certainty)
+}
+
+// coversAllAttempts reports whether a refusal proves that no earlier attempt has taken effect.
+// Outside a session, the cluster may have forgotten a write of a log, and evaluates it again.
+func (c *call) coversAllAttempts(code Code) bool {
+	return code.fromLog() && (c.session != nil || c.request.kind() != wire.LogWrite)
 }

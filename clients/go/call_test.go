@@ -339,3 +339,18 @@ func TestFollowWatchesFromTheRevisionOfEachScan(t *testing.T) {
 		wantError(t, last, errEmptyPage, NotDone)
 	})
 }
+
+func TestDraftDoesNotRepeatAnAppendWithAnUnknownOutcome(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.Append, hangUp)
+		draft := n.client.NewDraft()
+		draft.Append("log/", nil)
+		for range 2 {
+			_, err := draft.Commit(t.Context())
+			wantError(t, err, ErrUnavailable, Unknown)
+		}
+		if count := n.count(wire.Append); count != 1 {
+			t.Errorf("the append was sent %d times", count)
+		}
+	})
+}

@@ -298,7 +298,7 @@ func (c *conn) isTooLate(call *call, now time.Time) bool {
 func (c *conn) send(call *call, now time.Time) {
 	if call.version > c.version {
 		call.fail(notDone(ErrUnsupportedVersion,
-			"append needs protocol version %d, but %s has version %d; upgrade the cluster",
+			"the request needs protocol version %d, but %s has version %d; upgrade the cluster",
 			call.version, c.addr, c.version))
 		return
 	}

@@ -18,8 +18,9 @@ const (
 	// writeBytesMax is the size of one write, so that a large request shows progress on a slow
 	// link.
 	writeBytesMax = 64 << 10
-	// spareBytesMax limits the buffer that the writer keeps for reuse.
-	spareBytesMax = 1 << 20
+	// spareBytesMax limits the buffer that the writer keeps for reuse. It has room for all batches
+	// that a producer has in flight.
+	spareBytesMax = 2 << 20
 )
 
 // writeLoop sends all frames that have accumulated, so that concurrent calls share a system call.

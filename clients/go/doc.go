@@ -8,8 +8,8 @@
 // # Timeouts and retries
 //
 // A call ends with its context or, if the context has no deadline, after [Config.Timeout]. Until
-// then, the client finds the leader and retries wherever that is safe. Only watches and lock waits
-// have no default timeout.
+// then, the client finds the leader and retries wherever that is safe. Only watches, lock waits and
+// the waits of a [LogReader] have no default timeout, and a [Producer] has its own.
 //
 // # Errors
 //

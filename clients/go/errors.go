@@ -59,11 +59,13 @@ const (
 	ErrSequenceReused     Code = 305 // Another request of the session had the same number.
 	ErrTokenPassed        Code = 306 // The fencing register holds a higher token.
 	ErrLimitDiffers       Code = 307 // Other claims of the lock use another number of permits.
+	ErrFenced             Code = 308 // The producer or consumer was replaced, moved or forgotten, or its log deleted.
 	ErrCompacted          Code = 400 // The revision is no longer retained.
 	ErrFutureRevision     Code = 401 // The revision does not exist yet.
 	ErrConditionFailed    Code = 402 // A requirement of the transaction does not hold.
 	ErrNotACounter        Code = 403 // The value is not an integer, or the sum overflows.
 	ErrNotEmpty           Code = 404 // The cluster is not empty.
+	ErrMessagesMissed     Code = 405 // Unread messages were trimmed, or their log was deleted or restored.
 	ErrInternal           Code = 500 // The node found an unexpected state, or sent a malformed reply.
 	ErrCorrupt            Code = 501 // Stored data is corrupt.
 )
@@ -77,8 +79,8 @@ var (
 	ErrSessionLost = errors.New("holdfast: session lost")
 	// ErrQuotaExceeded matches an ErrResourceExhausted that a quota has caused.
 	ErrQuotaExceeded = errors.New("holdfast: quota exceeded")
-	// ErrClosed means that the application has closed the client or the watcher, or released the
-	// lock.
+	// ErrClosed means that the application has closed the client, the watcher or the producer, or
+	// released the lock.
 	ErrClosed = errors.New("holdfast: closed")
 )
 
@@ -97,7 +99,7 @@ var codeNames = map[Code]string{
 	ErrTokenPassed: "token_passed", ErrLimitDiffers: "limit_differs", ErrCompacted: "compacted",
 	ErrFutureRevision: "future_revision", ErrConditionFailed: "condition_failed",
 	ErrNotACounter: "not_a_counter", ErrNotEmpty: "not_empty", ErrInternal: "internal",
-	ErrCorrupt: "corrupt",
+	ErrCorrupt: "corrupt", ErrFenced: "fenced", ErrMessagesMissed: "messages_missed",
 }
 
 // CertaintyOf returns whether the call that returned err took effect: [Done] for nil, and [Unknown]

@@ -162,6 +162,75 @@ func ExampleKV_Append() {
 	// Output: two pizzas
 }
 
+func ExampleProducer() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	lines := client.Log("lines")
+
+	// The second run resumes after the lines that the first one has stored.
+	for _, input := range [][]string{{"one", "two"}, {"one", "two", "three"}} {
+		producer, err := lines.NewProducer(ctx, holdfast.ProducerOptions{Name: "import"})
+		if err != nil {
+			log.Fatal(err)
+		}
+		for _, line := range input[producer.ResumedCount():] {
+			if _, err := producer.Send(ctx, []byte(line)); err != nil {
+				log.Fatal(err)
+			}
+		}
+		if err := producer.Close(ctx); err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	messages, err := lines.NewReader(holdfast.FromBeginning()).TryNext(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, message := range messages {
+		fmt.Println(string(message.Value))
+	}
+	// Output:
+	// one
+	// two
+	// three
+}
+
+func ExampleConsumer() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	sales := client.Log("sales")
+	if _, err := sales.Append(ctx, []byte("pizza"), []byte("salad")); err != nil {
+		log.Fatal(err)
+	}
+
+	consumer, err := sales.NewConsumer(ctx, "billing")
+	if err != nil {
+		log.Fatal(err)
+	}
+	messages, err := consumer.Next(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	var invoices [][]byte
+	for _, message := range messages {
+		invoices = append(invoices, fmt.Appendf(nil, "invoice for %s", message.Value))
+	}
+	// The invoices and the position are stored atomically, so each sale gets exactly one invoice.
+	if err := consumer.Commit(ctx, holdfast.WithAppend("invoices", invoices...)); err != nil {
+		log.Fatal(err)
+	}
+
+	for message, err := range client.Log("invoices").NewReader(holdfast.FromBeginning()).Messages(ctx) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(string(message.Value))
+		break
+	}
+	// Output: invoice for pizza
+}
+
 func ExampleClient_Lock() {
 	ctx, client := context.Background(), connect()
 	defer client.Close()

@@ -39,11 +39,43 @@ func firstFrame(data []byte) (wire.Frame, bool) {
 func goldenRequests() map[string]request {
 	berlin, bonn, jobs := []byte("Berlin"), []byte("Bonn"), Prefix("jobs/")
 	ephemeral := Ephemeral(&Session{id: 5})
+	orders := func(ops ...logOp) logWriteRequest {
+		for i := range ops {
+			ops[i].log = "orders"
+		}
+		return logWriteRequest{logOps: ops}
+	}
+	with := func(req logWriteRequest, options ...AppendOption) logWriteRequest {
+		for _, option := range options {
+			option.applyToAppend(&req)
+		}
+		return req
+	}
+	messages, billing := [][]byte{[]byte("paid"), nil, []byte("sent")}, cursor{true, "billing", 9}
+	toOrders, later := WithAppend("orders", messages...), time.Now().Add(time.Second)
 	return map[string]request{
+		"log_append":       with(orders(), toOrders),
+		"log_append_after": with(orders(), toOrders, ExpectLast(9), WithOps(Require(Holds("job", 41)))),
+		"log_open":         orders(logOp{tag: logOpen, cursor: billing}),
+		"log_produce":      with(orders(logOp{tag: logAdvance, cursor: cursor{false, "shop", 9}, sequence: 2, number: 13}), toOrders),
+		"log_commit": with(orders(logOp{tag: logAdvance, cursor: billing, sequence: 2, number: 13}),
+			WithOps(OpPut("city", berlin)), WithAppend("invoices", messages...)),
+		"log_move":           orders(logOp{tag: logMove, cursor: billing, number: 11}),
+		"log_forget":         orders(logOp{tag: logForget, cursor: cursor{epoch: 9}}),
+		"log_trim":           orders(logOp{tag: logTrim, number: 11}),
+		"log_retain":         orders(logOp{tag: logRetain, retention: Retention{time.Minute, 1 << 30}}),
+		"log_delete":         orders(logOp{tag: logDelete}),
+		"log_read_beginning": logReadRequest{log: "orders"},
+		"log_read_position":  logReadRequest{"orders", 7, FromPosition(11), later},
+		"log_read_time":      logReadRequest{log: "orders", start: FromTime(time.UnixMilli(1_700_000_000_000))},
+		"log_read_end":       logReadRequest{"orders", 0, FromEnd(), later},
+		"log_list":           logListRequest{Prefix("or")},
+
+		"hello_version_10":            helloRequest{1, versionMax, nil, "golden", login{}},
 		"hello_any_cluster":           helloRequest{1, 1, nil, "golden", login{}},
 		"hello_one_cluster":           helloRequest{1, 1, &goldenCluster, "golden", login{}},
 		"hello_version_8":             helloRequest{1, 8, nil, "golden", login{}},
-		"hello_version_9":             helloRequest{1, versionMax, nil, "golden", login{}},
+		"hello_version_9":             helloRequest{1, 9, nil, "golden", login{}},
 		"ping":                        emptyRequest(wire.Ping),
 		"status":                      emptyRequest(wire.Status),
 		"put":                         putRequest{"city", berlin},
@@ -97,7 +129,7 @@ func TestRequestsHaveTheirGoldenBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for name, req := range goldenRequests() {
 			from := origin{5, 18, 17}
-			if name == "put" || name == "lock_revoke" {
+			if name == "put" || name == "lock_revoke" || req.kind() == wire.LogWrite && name != "log_append_after" {
 				from = origin{}
 			}
 			var e wire.Encoder
@@ -127,7 +159,23 @@ var decoders = map[wire.Kind]func(*wire.Decoder) any{
 	wire.SessionAlive: anyReply(decodeSessionAlive), wire.SessionClosed: anyReply(decodeSessionClosed),
 	wire.LockGranted: anyReply(decodeGrant), wire.LockNotAcquired: anyReply(decodeGrant),
 	wire.LockReleased: anyReply(decodeLockReleased), wire.LockState: anyReply(decodeLockState),
-	wire.Error: anyReply(decodeRefusal),
+	wire.LogWritten: anyReply(decodeLogWritten), wire.LogPage: anyReply(decodeUnpackedPage),
+	wire.LogStatuses: anyReply(decodeLogList), wire.Error: anyReply(decodeRefusal),
+}
+
+type unpackedPage struct {
+	id, next uint64
+	more     bool
+	messages []Message
+}
+
+func decodeUnpackedPage(d *wire.Decoder) unpackedPage {
+	r := LogReader{page: decodeLogPage(d)}
+	page := unpackedPage{id: r.page.id, next: r.page.next, more: r.page.more}
+	for len(r.page.batches) > 0 {
+		page.messages = append(page.messages, r.take())
+	}
+	return page
 }
 
 func goldenReplies() map[string]any {
@@ -135,7 +183,21 @@ func goldenReplies() map[string]any {
 		return &Item{Key: key, Value: []byte(value), CreateRevision: 2, ModRevision: 9, Version: 3}
 	}
 	leader, at := &member{2, "127.0.0.1:7401"}, time.UnixMilli(1_700_000_000_000)
+	message := func(position uint64, afterMs time.Duration, value string) Message {
+		return Message{position, at.Add(afterMs * time.Millisecond), []byte(value)}
+	}
 	return map[string]any{
+		"log_written": logWritten{12, 10, 1 << 20},
+		"log_page": unpackedPage{7, 304, true, []Message{
+			message(11, -1000, ""), message(12, -1000, "sent"), message(300, 0, "done"),
+			message(301, 5, "paid"), message(302, 5, ""), message(303, 5, "sent"),
+		}},
+		"log_page_empty": unpackedPage{next: 1},
+		"log_statuses": logList{true, []LogStatus{{
+			Name: "orders", First: 11, Last: 303, Messages: 6, Bytes: 45, Retention: Retention{time.Minute, 1 << 30},
+			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4}},
+		}}},
+
 		"welcome":                welcome{1, goldenCluster, 1, leader, 1_060_864, 2_109_440, 4096, 16 << 20},
 		"welcome_version_5":      welcome{5, goldenCluster, 1, leader, 1_060_864, 2_109_440, 4096, 16 << 20},
 		"welcome_without_leader": welcome{1, goldenCluster, 1, nil, 1_060_864, 2_109_440, 4096, 16 << 20},

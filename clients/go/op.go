@@ -245,6 +245,12 @@ func Exists(key string) Cond { return Version(Key(key), Greater, 0) }
 // Holds holds if the lock is held with this fencing token. See also [Lock.Held].
 func Holds(lock string, token uint64) Cond { return Cond{tag: condHolds, name: lock, number: token} }
 
+// bytes returns what a [Require] of the condition counts towards the size limit of a write.
+func (c Cond) bytes() int {
+	const operationBytes = 48
+	return operationBytes + len(c.name) + len(c.keys.start) + len(c.keys.end) + len(c.value)
+}
+
 func (c Cond) encode(e *wire.Encoder) {
 	e.Uint8(c.tag)
 	if c.tag != condHolds {

@@ -13,15 +13,15 @@ import (
 // positionDigits is the length of a position in a record's key.
 const positionDigits = 20
 
-// Record is an entry of a log. It is an ordinary key: the log's prefix, followed by the position
-// as 20 digits.
+// Record is an ordinary key that consists of a prefix and a position as 20 digits. For a stream of
+// messages, prefer a [Log], which is faster and has retention and consumers.
 type Record struct {
 	// Position rises within a log in commit order. Positions can have gaps, and are not revisions.
 	Position uint64
 	Item
 }
 
-// RecordKey returns the key of a record, for example to delete the records before it.
+// RecordKey returns the key of a record. To delete old records, use [KV.TrimRecords].
 func RecordKey(prefix string, position uint64) string {
 	return fmt.Sprintf("%s%0*d", prefix, positionDigits, position)
 }
@@ -71,6 +71,51 @@ func (kv KV) AppendBatch(ctx context.Context, prefix string, values [][]byte, op
 		}
 	}
 	return positions, nil
+}
+
+// TrimRecords deletes the records under prefix whose positions are below before, and returns their
+// number. Unlike a range deletion, it spares all other keys, such as the records of a longer prefix.
+//
+// It deletes the oldest records first, in several transactions. After an error it returns the
+// number that is known to be deleted, and can be called again.
+func (kv KV) TrimRecords(ctx context.Context, prefix string, before uint64) (deleted uint64, err error) {
+	keys, limit := Between(RecordKey(prefix, 0), RecordKey(prefix, before)), uint64(1000)
+	for more := before > 0; more; {
+		// Each page is read at the latest revision, which no compaction can remove.
+		page, err := do(ctx, kv.read(scanRequest{keys: keys, keysOnly: true, limit: limit}), decodePage)
+		if err != nil || len(page.Items) == 0 {
+			return deleted, err
+		}
+		count, err := kv.deleteRecords(ctx, prefix, page.Items)
+		if errors.Is(err, ErrTooLarge) && limit > 1 {
+			limit /= 2
+			continue
+		} else if err != nil {
+			return deleted, err
+		}
+		deleted += count
+		keys.start = page.Items[len(page.Items)-1].Key + "\x00"
+		more = (page.More || uint64(len(page.Items)) == limit) && keys.start < keys.end
+	}
+	return deleted, nil
+}
+
+// deleteRecords deletes the items that are records of prefix.
+func (kv KV) deleteRecords(ctx context.Context, prefix string, items []Item) (deleted uint64, err error) {
+	var ops []Op
+	for _, item := range items {
+		if _, ok := RecordPosition(prefix, item.Key); ok {
+			ops = append(ops, OpDelete(Key(item.Key)))
+		}
+	}
+	if len(ops) == 0 {
+		return 0, nil
+	}
+	done, err := kv.Txn(ctx, ops...)
+	for _, result := range done.Results {
+		deleted += result.Deleted
+	}
+	return deleted, err
 }
 
 // Follow yields the records of a log whose positions are at least from, in order, and then waits

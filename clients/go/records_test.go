@@ -6,6 +6,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -80,4 +81,33 @@ func TestSlowFollowerContinuesAfterACompaction(t *testing.T) {
 		return record.Position
 	})
 	equal(t, got, want)
+}
+
+// A range deletion of the records of account-1 also deleted all records of account-10.
+func TestTrimRecordsSparesLongerPrefixes(t *testing.T) {
+	ctx, client, p := setUp(t)
+	// The long prefix makes the first transaction too large.
+	own := p + strings.Repeat("a", 600) + "-1"
+	must(client.AppendBatch(ctx, own+"0", make([][]byte, 5)))
+	must(client.AppendBatch(ctx, own, make([][]byte, 600)))
+	positions := must(client.AppendBatch(ctx, own, make([][]byte, 600)))
+	equal(t, must(client.TrimRecords(ctx, own, 0)), 0)
+	equal(t, must(client.TrimRecords(ctx, own, positions[598])), 1198)
+	equal(t, must(client.Count(ctx, holdfast.Prefix(p))), 5+2)
+	equal(t, take(2, client.Follow(ctx, own, 0), positionOf), positions[598:])
+}
+
+func TestDraftAppendsAfterTheLastRecordUnlessItConflicts(t *testing.T) {
+	ctx, client, p := setUp(t)
+	earlier := must(client.AppendBatch(ctx, p, make([][]byte, 100)))
+	draft := client.NewDraft()
+	_, _, err := draft.Get(ctx, p+"key")
+	check(err)
+	draft.Append(p, []byte("conflicting"))
+	must(client.Put(ctx, p+"key", nil))
+	equal(t, must(draft.Commit(ctx)), false)
+	draft.Append(p, []byte("committed"))
+	equal(t, must(draft.Commit(ctx)), true)
+	values := take(1, client.Follow(ctx, p, earlier[99]+1), func(r holdfast.Record) string { return string(r.Value) })
+	equal(t, values, []string{"committed"})
 }

@@ -1,6 +1,7 @@
 package holdfast
 
-// This file has the encodings of the requests. Those of a transaction's operations are in op.go.
+// This file has the encodings of the requests. Those of a transaction's operations are in op.go,
+// and those of logs in log_wire.go.
 
 import (
 	"math"
@@ -13,7 +14,8 @@ import (
 const (
 	versionMin    = 8
 	versionAppend = 9
-	versionMax    = 9
+	versionLogs   = 10
+	versionMax    = 10
 )
 
 // A request is a message to a node.

@@ -1,6 +1,6 @@
 package main
 
-// This file has the operations of each kind of handle, except those on keys.
+// This file has the operations of each kind of handle, except those on keys and logs.
 
 import (
 	"context"
@@ -143,6 +143,9 @@ func onDraft(ctx context.Context, draft *holdfast.Draft, r request) (any, error)
 		return nil, nil
 	case "delete":
 		draft.Delete(r.Key)
+		return nil, nil
+	case "append":
+		draft.Append(*r.Prefix, r.value())
 		return nil, nil
 	case "commit":
 		return draft.Commit(ctx)

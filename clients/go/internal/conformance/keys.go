@@ -45,6 +45,17 @@ func (d *driver) onKV(ctx context.Context, kv holdfast.KV, r request) (any, erro
 		return results(r.Operations, result.Results), err
 	case "draft":
 		return nil, d.keep(r, kv.NewDraft(), nil)
+	case "log":
+		return nil, d.keep(r, kv.Log(r.Name), nil)
+	case "logs":
+		logs, err := kv.Logs(ctx, r.keyRange())
+		names := []string{}
+		for _, log := range logs {
+			names = append(names, log.Name)
+		}
+		return names, err
+	case "trim_records":
+		return kv.TrimRecords(ctx, *r.Prefix, r.Before)
 	case "pipeline":
 		return d.pipeline(ctx, kv, r)
 	case "burst":

@@ -48,13 +48,24 @@ type request struct {
 	Operations, Then, Else   []request
 	// Calls is a list for a pipeline, and a number for a burst.
 	Calls json.RawMessage
+
+	Values        []string
+	Before, Bytes uint64
+	AgeMs         int64 `json:"age_ms"`
+	MessagesMax   int   `json:"messages_max"`
+	From, To      start
+	Require       *request
+	Appends       []struct {
+		Log    string
+		Values []string
+	}
 }
 
 type seconds float64
 
 func (s seconds) duration() time.Duration { return time.Duration(float64(s) * float64(time.Second)) }
 
-// driver has the clients, sessions, locks, leaderships, drafts and watchers by name.
+// driver has the handles, such as clients, sessions and locks, by name.
 type driver struct{ handles sync.Map }
 
 func main() {
@@ -131,6 +142,14 @@ func (d *driver) execute(ctx context.Context, r request) (any, error) {
 		return onDraft(ctx, on, r)
 	case *holdfast.Watcher:
 		return onWatcher(ctx, on, r)
+	case holdfast.Log:
+		return d.onLog(ctx, on, r)
+	case *producer:
+		return on.execute(ctx, r)
+	case *holdfast.LogReader:
+		return onReader(ctx, on, r)
+	case *holdfast.Consumer:
+		return onConsumer(ctx, on, r)
 	}
 	return nil, fmt.Errorf("no handle is named %q", r.On)
 }

@@ -32,6 +32,9 @@ const (
 	LockRelease      Kind = 0x41
 	LockQuery        Kind = 0x42
 	LockClaim        Kind = 0x43
+	LogWrite         Kind = 0x60
+	LogRead          Kind = 0x61
+	LogList          Kind = 0x62
 )
 
 // The replies to those requests.
@@ -60,13 +63,16 @@ const (
 	LockNotAcquired Kind = 0xc1
 	LockReleased    Kind = 0xc2
 	LockState       Kind = 0xc3
+	LogWritten      Kind = 0xe0
+	LogPage         Kind = 0xe1
+	LogStatuses     Kind = 0xe2
 	Error           Kind = 0xff
 )
 
 // HasOrigin reports whether the body of a request starts with a session's sequence numbers.
 func (k Kind) HasOrigin() bool {
 	switch k {
-	case Put, Delete, DeleteRange, CompareAndSet, Transaction, Append, LockRelease, LockClaim:
+	case Put, Delete, DeleteRange, CompareAndSet, Transaction, Append, LockRelease, LockClaim, LogWrite:
 		return true
 	}
 	return false

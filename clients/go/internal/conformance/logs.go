@@ -1,0 +1,180 @@
+package main
+
+// This file has the operations on logs, producers, readers and consumers.
+
+import (
+	"context"
+	"encoding/json"
+	"sync"
+	"time"
+
+	"holdfast.invalid/holdfast"
+)
+
+const readBytesMax = 256 << 10
+
+// start is a place in a log, as a scenario writes it.
+type start struct{ holdfast.LogStart }
+
+func (s *start) UnmarshalJSON(data []byte) (err error) {
+	switch {
+	case string(data) == `"beginning"`:
+		s.LogStart = holdfast.FromBeginning()
+	case string(data) == `"end"`:
+		s.LogStart = holdfast.FromEnd()
+	case data[0] == '{':
+		var at map[string]int64
+		err = json.Unmarshal(data, &at)
+		s.LogStart = holdfast.FromTime(time.UnixMilli(at["time_ms"]))
+	default:
+		var position uint64
+		err = json.Unmarshal(data, &position)
+		s.LogStart = holdfast.FromPosition(position)
+	}
+	return err
+}
+
+func (d *driver) onLog(ctx context.Context, log holdfast.Log, r request) (any, error) {
+	switch r.Do {
+	case "append":
+		options := []holdfast.AppendOption{holdfast.WithOps(ops(r.Operations)...)}
+		if r.After != nil {
+			options = append(options, holdfast.ExpectLast(*r.After))
+		}
+		return log.AppendWith(ctx, messagesOf(r.Values), options...)
+	case "status":
+		status, err := log.Status(ctx)
+		return statusFields(status), err
+	case "trim":
+		return nil, log.Trim(ctx, r.Before)
+	case "retain":
+		return nil, log.Retain(ctx, holdfast.Retention{Age: time.Duration(r.AgeMs) * time.Millisecond, Bytes: r.Bytes})
+	case "delete":
+		return nil, log.Delete(ctx)
+	case "move_consumer":
+		return nil, log.MoveConsumer(ctx, r.Name, r.To.LogStart)
+	case "forget_consumer":
+		return nil, log.ForgetConsumer(ctx, r.Name)
+	case "forget_producer":
+		return nil, log.ForgetProducer(ctx, r.Name)
+	case "producer":
+		options := holdfast.ProducerOptions{Name: r.Name, Timeout: r.Timeout.duration()}
+		if r.Require != nil {
+			options.Require = []holdfast.Cond{r.Require.condition()}
+		}
+		opened, err := log.NewProducer(ctx, options)
+		if err != nil {
+			return nil, err
+		}
+		return opened.ResumedCount(), d.keep(r, &producer{Producer: opened}, nil)
+	case "reader":
+		reader := log.NewReader(r.From.LogStart)
+		r.setLimits(reader)
+		return nil, d.keep(r, reader, nil)
+	case "consumer":
+		consumer, err := log.NewConsumer(ctx, r.Name)
+		if err == nil {
+			r.setLimits(&consumer.LogReader)
+		}
+		return nil, d.keep(r, consumer, err)
+	}
+	return nil, unsupported(r)
+}
+
+// producer keeps the receipts since the last flush.
+type producer struct {
+	*holdfast.Producer
+	mu       sync.Mutex
+	receipts []holdfast.Receipt
+}
+
+func (p *producer) execute(ctx context.Context, r request) (any, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch r.Do {
+	case "send":
+		for _, value := range r.Values {
+			receipt, err := p.Send(ctx, []byte(value))
+			if err != nil {
+				return nil, err
+			}
+			p.receipts = append(p.receipts, receipt)
+		}
+		return nil, nil
+	case "flush":
+		err := p.Flush(ctx)
+		positions := make([]uint64, len(p.receipts))
+		for i := 0; i < len(positions) && err == nil; i++ {
+			positions[i], err = p.receipts[i].Wait(ctx)
+		}
+		if err == nil {
+			p.receipts = nil
+		}
+		return positions, err
+	case "close":
+		return nil, p.Close(ctx)
+	}
+	return nil, unsupported(r)
+}
+
+func onReader(ctx context.Context, reader *holdfast.LogReader, r request) (any, error) {
+	switch r.Do {
+	case "next":
+		return messageFields(reader.Next(ctx))
+	case "try_next":
+		return messageFields(reader.TryNext(ctx))
+	case "position":
+		return reader.Position(), nil
+	case "skip_missed":
+		reader.SkipMissed()
+		return nil, nil
+	}
+	return nil, unsupported(r)
+}
+
+func onConsumer(ctx context.Context, consumer *holdfast.Consumer, r request) (any, error) {
+	if r.Do != "commit" {
+		return onReader(ctx, &consumer.LogReader, r)
+	}
+	options := []holdfast.CommitOption{holdfast.WithOps(ops(r.Operations)...)}
+	for _, to := range r.Appends {
+		options = append(options, holdfast.WithAppend(to.Log, messagesOf(to.Values)...))
+	}
+	return nil, consumer.Commit(ctx, options...)
+}
+
+func (r request) setLimits(reader *holdfast.LogReader) {
+	if r.MessagesMax != 0 {
+		reader.SetLimits(r.MessagesMax, readBytesMax)
+	}
+}
+
+func messagesOf(values []string) (messages [][]byte) {
+	for _, value := range values {
+		messages = append(messages, []byte(value))
+	}
+	return messages
+}
+
+func messageFields(messages []holdfast.Message, err error) (any, error) {
+	all := []any{}
+	for _, m := range messages {
+		all = append(all, map[string]any{"position": m.Position, "time_ms": m.Time.UnixMilli(), "value": string(m.Value)})
+	}
+	return all, err
+}
+
+func statusFields(status *holdfast.LogStatus) any {
+	if status == nil {
+		return nil
+	}
+	consumers := []any{}
+	for _, c := range status.Consumers {
+		consumers = append(consumers, map[string]any{"name": c.Name, "position": c.Position, "lag": c.Lag})
+	}
+	return map[string]any{
+		"first": status.First, "last": status.Last, "messages": status.Messages, "bytes": status.Bytes,
+		"producers": status.Producers, "consumers": consumers,
+		"retention": map[string]any{"age_ms": status.Retention.Age.Milliseconds(), "bytes": status.Retention.Bytes},
+	}
+}

@@ -1,0 +1,238 @@
+package holdfast
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"holdfast.invalid/holdfast/internal/packed"
+)
+
+// Log is a named sequence of messages. Their positions rise in commit order, and can have gaps. The
+// first write creates the log, and until then it reads as empty. A Log is safe for concurrent use.
+//
+// The name of a log, a producer or a consumer has 1 to 255 bytes of UTF-8 without control
+// characters. Calls fail with [ErrUnsupportedVersion] or [ErrUpgradePending] until all nodes support
+// logs.
+type Log struct {
+	kv   KV
+	name string
+}
+
+// LogStatus is the extent, retention and consumers of a log. A count that starts within a merged
+// batch is an estimate.
+type LogStatus struct {
+	Name string
+	// First is the position at which the retained messages begin, or 0 if there are none.
+	First uint64
+	// Last is the position of the last appended message, even if it is trimmed, or 0.
+	Last uint64
+	// Messages is the number of retained messages, and Bytes the size of their batches.
+	Messages, Bytes uint64
+	Retention       Retention
+	// Restoring reports whether an unfinished restore makes the log unavailable.
+	Restoring bool
+	// Producers is the number of named producers.
+	Producers uint64
+	// Consumers is sorted by name.
+	Consumers []ConsumerStatus
+}
+
+// ConsumerStatus is the committed progress of a consumer.
+type ConsumerStatus struct {
+	Name string
+	// Position is where the consumer continues, and Lag the number of retained messages from there.
+	Position, Lag uint64
+}
+
+// Retention has the limits beyond which the cluster trims a log, in whole batches and regardless of
+// its consumers. A limit of 0 is no limit.
+type Retention struct {
+	// Age is how long a message is retained at least.
+	Age time.Duration
+	// Bytes limits the size of the log. The newest batch is retained even if it is larger.
+	Bytes uint64
+}
+
+// Log returns the log with this name, without contacting the cluster. The writes of a session's log
+// take effect exactly once. Its producers, readers and consumers do not depend on the session.
+func (kv KV) Log(name string) Log { return Log{kv, name} }
+
+// Logs lists the logs whose names are in a range, sorted by name. A long list takes several
+// requests, and is then not a snapshot of one revision.
+func (kv KV) Logs(ctx context.Context, names KeyRange) ([]LogStatus, error) {
+	var logs []LogStatus
+	for {
+		op := kv.read(logListRequest{names})
+		op.version = versionLogs
+		list, err := do(ctx, op, decodeLogList)
+		if err != nil {
+			return nil, err
+		}
+		if logs = append(logs, list.logs...); !list.more {
+			return logs, nil
+		}
+		names.start = logs[len(logs)-1].Name + "\x00"
+	}
+}
+
+// Name returns the log's name.
+func (l Log) Name() string { return l.name }
+
+// A CommitOption adds changes that are atomic with a consumer's commit or with an append.
+type CommitOption func(*logWriteRequest)
+
+// WithOps adds operations on keys, such as [Require] and [OpPut], which run before the changes of
+// logs. They cannot include [If], reads, [OpAppend] or [OpPutSequential].
+func WithOps(ops ...Op) CommitOption {
+	return func(r *logWriteRequest) { r.ops = append(r.ops, ops...) }
+}
+
+// WithAppend appends messages to a log. Without messages, it has no effect.
+func WithAppend(log string, messages ...[]byte) CommitOption {
+	return func(r *logWriteRequest) {
+		if len(messages) == 0 {
+			return
+		}
+		var builder packed.Builder
+		size := packed.OverheadBytes
+		for _, message := range messages {
+			size += len(message) + 3 // The length of a message below 2 MiB.
+		}
+		builder.Grow(size)
+		for _, message := range messages {
+			builder.Add(message)
+		}
+		r.logOps = append(r.logOps, logOp{log: log, tag: logAppend, batch: builder.Finish()})
+	}
+}
+
+// An AppendOption modifies [Log.AppendWith]. Every [CommitOption] is one.
+type AppendOption interface{ applyToAppend(*logWriteRequest) }
+
+type expectLast uint64
+
+func (o CommitOption) applyToAppend(r *logWriteRequest) { o(r) }
+func (o expectLast) applyToAppend(r *logWriteRequest)   { r.logOps[0].last = (*uint64)(&o) }
+
+// ExpectLast fails the append with [ErrConditionFailed] unless the last message that was appended
+// to the log has this position. Position 0 expects that the log has never had a message.
+func ExpectLast(position uint64) AppendOption { return expectLast(position) }
+
+// Append atomically appends one or more messages at consecutive positions, and returns the first
+// position. Together they must fit into a value. Use a [Producer] for a stream of messages.
+func (l Log) Append(ctx context.Context, messages ...[]byte) (first uint64, err error) {
+	return l.AppendWith(ctx, messages)
+}
+
+// AppendWith is like [Log.Append], with conditions or further changes.
+func (l Log) AppendWith(ctx context.Context, messages [][]byte, options ...AppendOption) (first uint64, err error) {
+	if len(messages) == 0 {
+		return 0, notDone(ErrBadRequest, "an append needs at least one message")
+	}
+	var req logWriteRequest
+	WithAppend(l.name, messages...)(&req)
+	for _, option := range options {
+		option.applyToAppend(&req)
+	}
+	written, err := l.write(ctx, req)
+	return written.number, err
+}
+
+// Status returns the status of the log, or nil if it does not exist.
+func (l Log) Status(ctx context.Context) (*LogStatus, error) {
+	logs, err := l.kv.Logs(ctx, Key(l.name))
+	if len(logs) == 0 {
+		return nil, err
+	}
+	return &logs[0], nil
+}
+
+// Trim discards the messages whose positions are below before.
+func (l Log) Trim(ctx context.Context, before uint64) error {
+	return l.change(ctx, logOp{tag: logTrim, number: before})
+}
+
+// Retain replaces both retention limits, and applies them at once.
+func (l Log) Retain(ctx context.Context, retention Retention) error {
+	if retention.Age < 0 {
+		return notDone(ErrBadRequest, "the retention age %v is negative; use 0 for no limit", retention.Age)
+	}
+	return l.change(ctx, logOp{tag: logRetain, retention: retention})
+}
+
+// Delete deletes the log with its retention, producers and consumers. A missing log is not an error.
+func (l Log) Delete(ctx context.Context) error { return l.change(ctx, logOp{tag: logDelete}) }
+
+// MoveConsumer sets the position of a consumer, and fences its running instance.
+func (l Log) MoveConsumer(ctx context.Context, name string, to LogStart) error {
+	position := to.number
+	switch to.tag {
+	case startEnd:
+		position = math.MaxUint64
+	case startTime:
+		page, err := l.read(ctx, logReadRequest{log: l.name, start: to})
+		if err != nil {
+			return err
+		}
+		if position = page.next; len(page.batches) > 0 {
+			position = page.batches[0].Position
+		}
+	}
+	return l.change(ctx, logOp{tag: logMove, cursor: cursor{name: name}, number: position})
+}
+
+// ForgetConsumer deletes the position of a consumer, and fences its running instance.
+func (l Log) ForgetConsumer(ctx context.Context, name string) error {
+	return l.change(ctx, logOp{tag: logForget, cursor: cursor{isConsumer: true, name: name}})
+}
+
+// ForgetProducer deletes the message count of a named producer, and fences its running instance.
+func (l Log) ForgetProducer(ctx context.Context, name string) error {
+	return l.change(ctx, logOp{tag: logForget, cursor: cursor{name: name}})
+}
+
+// withoutSession returns the log for producers and consumers, whose cursors deduplicate writes.
+func (l Log) withoutSession() Log { return l.kv.client.Log(l.name) }
+
+// open starts a new epoch of a cursor. The revision in the reply is the epoch.
+func (l Log) open(ctx context.Context, c cursor) (logWritten, error) {
+	return l.write(ctx, logWriteRequest{logOps: []logOp{{log: l.name, tag: logOpen, cursor: c}}})
+}
+
+func (l Log) change(ctx context.Context, op logOp) error {
+	op.log = l.name
+	_, err := l.write(ctx, logWriteRequest{logOps: []logOp{op}})
+	return err
+}
+
+func (l Log) write(ctx context.Context, req logWriteRequest) (logWritten, error) {
+	switch all := traitsOf(req.ops); {
+	case all.invalid:
+		return logWritten{}, notDone(ErrBadRequest, "an operation of the write is nil")
+	case all.reads || all.appends || all.sequential || all.depth > 0:
+		return logWritten{}, notDone(ErrBadRequest, "a write of a log cannot have If, a read, OpAppend or OpPutSequential")
+	}
+	return do(ctx, l.writeOperation(req), decodeLogWritten)
+}
+
+func (l Log) writeOperation(req logWriteRequest) operation {
+	op := l.kv.write(req)
+	if op.version = versionLogs; req.isRepeatable() {
+		op.effect = idempotent
+	}
+	return op
+}
+
+func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
+	op, client := l.kv.read(req), l.kv.client
+	op.version = versionLogs
+	if op.waits = !req.waitUntil.IsZero(); op.waits {
+		op.lane = client.watches.take()
+		defer client.watches.put(op.lane)
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, req.waitUntil.Add(pollMax).Add(client.timeout))
+		defer cancel()
+	}
+	return do(ctx, op, decodeLogPage)
+}

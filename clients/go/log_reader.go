@@ -1,0 +1,280 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"time"
+)
+
+const (
+	readMessagesDefault, readBytesDefault = 1000, 256 << 10
+	// pollMax is how long a node delays the reply to a long poll.
+	pollMax = 30 * time.Second
+	// pollRetryPeriod is how long after its start the retries of a long poll still wait.
+	pollRetryPeriod = time.Second
+)
+
+// Message is a message of a [Log].
+type Message struct {
+	Position uint64
+	// Time is when the cluster stored the message.
+	Time time.Time
+	// Value shares its memory with the other messages of its batch. Clone it to keep only a few.
+	Value []byte
+}
+
+// LogStart is a place in a log. The zero value is the beginning.
+type LogStart struct {
+	tag    uint8
+	number uint64
+}
+
+// The tags of a LogStart.
+const (
+	startBeginning = iota
+	startPosition
+	startTime
+	startEnd
+)
+
+// FromBeginning starts at the oldest retained message.
+func FromBeginning() LogStart { return LogStart{} }
+
+// FromPosition starts at the first message with this or a higher position; 0 is the beginning.
+func FromPosition(position uint64) LogStart { return LogStart{startPosition, position} }
+
+// FromTime starts at the first retained message that was stored in or after the millisecond of t.
+func FromTime(t time.Time) LogStart { return LogStart{startTime, uint64(max(t.UnixMilli(), 0))} }
+
+// FromEnd starts after the last message. A reader determines that place in its first call, for
+// which [LogReader.TryNext] avoids a wait.
+func FromEnd() LogStart { return LogStart{tag: startEnd} }
+
+// LogReader delivers each message of a log once and in order, across failovers. It needs no Close,
+// and is not safe for concurrent use.
+//
+// After an error, including the end of a context, the next call continues without a gap. If unread
+// messages are gone, calls fail with [ErrMessagesMissed] until [LogReader.SkipMissed].
+type LogReader struct {
+	log                   Log
+	messagesMax, bytesMax int
+	// page has the messages that are not delivered yet.
+	page logPage
+	// request reads the page after that one.
+	request  logReadRequest
+	position uint64
+	// atEnd is set if no message followed the last page.
+	atEnd  bool
+	missed bool
+	// The running fetches of request. They outlive the call that started them, because a node cannot
+	// cancel a long poll, and short calls would otherwise fill its limit of waiting requests.
+	read, poll *fetch
+	// ended is the error of a consumer's failed commit.
+	ended error
+}
+
+// A fetch reads one page in the background.
+type fetch struct {
+	*task
+	cancel context.CancelFunc
+	page   logPage
+}
+
+// NewReader returns a reader of the log, without contacting the cluster.
+func (l Log) NewReader(start LogStart) *LogReader {
+	r := &LogReader{
+		log: l, messagesMax: readMessagesDefault, bytesMax: readBytesDefault,
+		request: logReadRequest{log: l.name, start: start},
+	}
+	if start.tag == startPosition {
+		r.position = start.number
+	}
+	return r
+}
+
+// SetLimits limits the number and the total size of the messages that one call returns, by default
+// to 1,000 and 256 KiB. A call returns one message even if that exceeds the limits.
+func (r *LogReader) SetLimits(messages, bytes int) { r.messagesMax, r.bytesMax = messages, bytes }
+
+// Next waits for at least one message. It has no default timeout while the log is idle, but fails
+// with [ErrTimeout] if no node responds for [Config.Timeout] beyond a long poll of 31 s.
+func (r *LogReader) Next(ctx context.Context) ([]Message, error) { return r.next(ctx, true) }
+
+// TryNext is like [LogReader.Next], but does not wait for new messages. If it returns none, the
+// reader has delivered all messages that were acknowledged before the call.
+func (r *LogReader) TryNext(ctx context.Context) ([]Message, error) { return r.next(ctx, false) }
+
+// Messages yields one message at a time, and waits for new ones. Only an error ends the sequence.
+// After a break, the reader continues behind the last yielded message.
+func (r *LogReader) Messages(ctx context.Context) iter.Seq2[Message, error] {
+	return func(yield func(Message, error) bool) {
+		for {
+			if err := r.fill(ctx, true); err != nil {
+				yield(Message{}, err)
+				return
+			}
+			if !yield(r.take(), nil) {
+				return
+			}
+		}
+	}
+}
+
+// Position returns the position from which another reader continues after the delivered messages.
+// It is 0 before the first reply, unless the reader has started at a position.
+func (r *LogReader) Position() uint64 { return r.position }
+
+// SkipMissed continues at the oldest retained message after [ErrMessagesMissed]. Otherwise it has
+// no effect.
+func (r *LogReader) SkipMissed() {
+	if r.missed {
+		r.missed, r.atEnd, r.position = false, false, 0
+		r.continueAt(0, FromBeginning())
+	}
+}
+
+func (r *LogReader) next(ctx context.Context, wait bool) ([]Message, error) {
+	if err := r.fill(ctx, wait); err != nil || len(r.page.batches) == 0 {
+		return nil, err
+	}
+	// The positions of the page bound the number of its messages.
+	remaining := r.page.next - r.page.batches[0].Position
+	messages := make([]Message, 0, min(remaining, uint64(max(r.messagesMax, 1)), readMessagesDefault))
+	for bytes := 0; len(r.page.batches) > 0; {
+		bytes += len(r.page.batches[0].Value)
+		if len(messages) > 0 && (len(messages) >= r.messagesMax || bytes > r.bytesMax) {
+			break
+		}
+		messages = append(messages, r.take())
+	}
+	return messages, nil
+}
+
+// take delivers the first message of the page.
+func (r *LogReader) take() Message {
+	first := &r.page.batches[0]
+	message := Message{first.Position, time.UnixMilli(int64(first.TimeMs)), first.Value}
+	r.position = message.Position + 1
+	if r.page.advance(); len(r.page.batches) == 0 {
+		r.position, r.page = r.page.next, logPage{}
+	}
+	return message
+}
+
+// fill reads pages until one has a message or, without wait, until the reader has caught up.
+func (r *LogReader) fill(ctx context.Context, wait bool) error {
+	if r.ended != nil {
+		return r.ended
+	}
+	for ctx.Err() == nil {
+		if len(r.page.batches) > 0 {
+			return nil
+		}
+		polls := wait && r.atEnd && r.read == nil
+		slot := &r.read
+		if polls {
+			slot = &r.poll
+		}
+		if f := *slot; f != nil && f.finished() && f.err != nil {
+			// The error may be old, and another request repeats it if it is not.
+			*slot = nil
+		}
+		// The page of an earlier call cannot prove that the reader has caught up.
+		isFresh := *slot == nil
+		if isFresh {
+			*slot = r.startFetch(polls)
+		}
+		f := *slot
+		select {
+		case <-f.done:
+		case <-ctx.Done():
+			continue
+		}
+		*slot = nil
+		if r.missed = errors.Is(f.err, ErrMessagesMissed); f.err != nil {
+			return f.err
+		}
+		if r.accept(f.page); !wait && isFresh && r.atEnd {
+			return nil
+		}
+	}
+	return contextError(ctx, NotDone, "the messages of log "+r.log.name)
+}
+
+func (r *LogReader) accept(page logPage) {
+	r.page, r.atEnd, r.position = page, !page.more, page.next
+	if len(page.batches) > 0 {
+		r.position = page.batches[0].Position
+	}
+	if r.continueAt(page.id, FromPosition(page.next)); page.more {
+		r.read = r.startFetch(false)
+	}
+}
+
+// continueAt sets the next request, and cancels the fetches of a different one.
+func (r *LogReader) continueAt(id uint64, start LogStart) {
+	if id == r.request.id && start == r.request.start {
+		return
+	}
+	for _, f := range [...]*fetch{r.read, r.poll} {
+		if f != nil {
+			f.cancel()
+		}
+	}
+	r.request.id, r.request.start, r.read, r.poll = id, start, nil, nil
+}
+
+func (r *LogReader) startFetch(polls bool) *fetch {
+	log, req := r.log, r.request
+	if polls {
+		req.waitUntil = time.Now().Add(pollRetryPeriod)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	f := &fetch{cancel: cancel}
+	f.task = startTask(func() (err error) {
+		defer cancel()
+		f.page, err = log.read(ctx, req)
+		return err
+	})
+	return f
+}
+
+// Consumer is a [LogReader] whose position the cluster stores under a name. A newer consumer with
+// that name fences it: it can still read, but its commits fail with [ErrFenced].
+type Consumer struct {
+	LogReader
+	cursor cursor
+	// commits is the sequence number of the next commit.
+	commits uint64
+}
+
+// NewConsumer opens a consumer at its last commit, or at the beginning if the name is new.
+func (l Log) NewConsumer(ctx context.Context, name string) (*Consumer, error) {
+	l, c := l.withoutSession(), cursor{isConsumer: true, name: name}
+	opened, err := l.open(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	c.epoch = opened.revision
+	return &Consumer{LogReader: *l.NewReader(FromPosition(opened.number)), cursor: c}, nil
+}
+
+// Commit stores the position after the delivered messages, atomically with the changes in options.
+// These changes therefore take effect exactly once for each message.
+//
+// A failed commit ends the consumer, whose later calls return the same error. Open a new one, which
+// continues after the last commit that has taken effect.
+func (c *Consumer) Commit(ctx context.Context, options ...CommitOption) error {
+	if c.ended != nil {
+		return c.ended
+	}
+	advance := logOp{log: c.log.name, tag: logAdvance, cursor: c.cursor, sequence: c.commits, number: c.position}
+	req := logWriteRequest{logOps: []logOp{advance}}
+	for _, option := range options {
+		option(&req)
+	}
+	c.commits++
+	_, c.ended = c.log.write(ctx, req)
+	return c.ended
+}
