@@ -14,6 +14,7 @@ import threading
 import traceback
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timezone
 from typing import Any, Optional
 
 import holdfast_client as holdfast
@@ -21,6 +22,8 @@ from holdfast_client import aio
 
 Json = dict[str, Any]
 BURST_THREADS = 200
+LOGS = (holdfast.Log, aio.Log)
+LOG_READERS = (holdfast.LogReader, aio.LogReader)
 
 
 async def done(result: Any) -> Any:
@@ -77,6 +80,18 @@ def result_of(result: holdfast.Result) -> Any:
     return result.deleted if isinstance(result, holdfast.DeletedCount) else None
 
 
+def start_of(start: Any) -> Any:
+    return datetime.fromtimestamp(start["time_ms"] / 1000, timezone.utc) if isinstance(start, dict) else start
+
+
+def messages_of(messages: list[holdfast.Message]) -> list[Json]:
+    return [{**message._asdict(), "value": text(message.value)} for message in messages]
+
+
+def operations_of(request: Json) -> list[holdfast.Operation]:
+    return [operation_of(operation) for operation in request.get("operations", ())]
+
+
 def error_of(error: holdfast.HoldfastError) -> Json:
     return {"code": holdfast.Code(error.code).name.lower(), "certainty": error.certainty.name.lower(), "message": str(error)}
 
@@ -115,6 +130,7 @@ class Driver:
     def __init__(self, client: Any) -> None:
         self._client = client
         self._handles: Json = {}
+        self._receipts: dict[object, list[Any]] = {}
         self._output = threading.Lock()
 
     async def answer(self, request: Json) -> None:
@@ -164,6 +180,8 @@ class Driver:
         return [outcome_of(result) for result in await done(pipeline.run(raise_on_error=False))]
 
     async def do_delete(self, on: Any, request: Json) -> Any:
+        if isinstance(on, LOGS):
+            return await done(on.delete())
         deleted = await done(on.delete(keys_of(request)))
         return None if deleted is None else deleted.deleted
 
@@ -210,6 +228,10 @@ class Driver:
         self._handles[request["as"]] = on.draft()
 
     async def do_commit(self, on: Any, request: Json) -> Any:
+        if isinstance(on, LOG_READERS):
+            consumer: Any = on
+            appends = {append["log"]: append["values"] for append in request.get("appends", ())}
+            return await done(consumer.commit(operations_of(request), appends=appends))
         return await done(on.commit())
 
     async def do_session(self, on: Any, request: Json) -> None:
@@ -251,6 +273,8 @@ class Driver:
         return value_of(await leaders.__anext__() if isinstance(on, aio.Client) else next(leaders))
 
     async def do_append(self, on: Any, request: Json) -> Any:
+        if isinstance(on, LOGS):
+            return (await done(on.append_batch(request["values"], operations=operations_of(request), **pick(request, "after")))).start
         return await done(on.append(request["prefix"], request["value"]))
 
     async def do_records(self, on: Any, request: Json) -> Any:
@@ -259,6 +283,69 @@ class Driver:
             values += map(value_of, await done(records.next()))
         return values
 
+    async def do_trim_records(self, on: Any, request: Json) -> Any:
+        return await done(on.trim_records(request["prefix"], request["before"]))
+
+    async def do_log(self, on: Any, request: Json) -> None:
+        self._handles[request["as"]] = on.log(request["name"])
+
+    async def do_logs(self, on: Any, request: Json) -> Any:
+        return [text(status.name) for status in await done(on.logs(keys_of(request)))]
+
+    async def do_status(self, on: Any, request: Json) -> Any:
+        status = await done(on.status())
+        return status and {
+            **pick(status._asdict(), "first", "last", "messages", "producers"),
+            "bytes": status.size_bytes,
+            "retention": {"age_ms": status.retention.age_ms, "bytes": status.retention.size_bytes},
+            "consumers": [{**consumer._asdict(), "name": text(consumer.name)} for consumer in status.consumers],
+        }
+
+    async def do_trim(self, on: Any, request: Json) -> None:
+        await done(on.trim(request["before"]))
+
+    async def do_retain(self, on: Any, request: Json) -> None:
+        await done(on.retain(age=request.get("age_ms", 0) / 1000 or None, size_bytes=request.get("bytes") or None))
+
+    async def do_move_consumer(self, on: Any, request: Json) -> None:
+        await done(on.move_consumer(request["name"], start_of(request["to"])))
+
+    async def do_forget_consumer(self, on: Any, request: Json) -> None:
+        await done(on.forget_consumer(request["name"]))
+
+    async def do_forget_producer(self, on: Any, request: Json) -> None:
+        await done(on.forget_producer(request["name"]))
+
+    async def do_producer(self, on: Any, request: Json) -> Any:
+        conditions = [condition_of(request["require"])] if "require" in request else []
+        producer = self._handles[request["as"]] = await done(on.producer(require=conditions, **pick(request, "name", "timeout")))
+        return producer.resumed_count
+
+    async def do_send(self, on: Any, request: Json) -> None:
+        for value in request["values"]:
+            receipt = await done(on.send(value))
+            self._receipts.setdefault(on, []).append(receipt)
+
+    async def do_flush(self, on: Any, request: Json) -> Any:
+        receipts = self._receipts.pop(on, [])
+        await done(on.flush())
+        return [await done(receipt.wait()) for receipt in receipts]
+
+    async def do_reader(self, on: Any, request: Json) -> None:
+        self._handles[request["as"]] = on.reader(start_of(request["from"]), **pick(request, "messages_max"))
+
+    async def do_consumer(self, on: Any, request: Json) -> None:
+        self._handles[request["as"]] = await done(on.consumer(request["name"], **pick(request, "messages_max")))
+
+    async def do_try_next(self, on: Any, request: Json) -> Any:
+        return messages_of(await done(on.try_next()))
+
+    async def do_position(self, on: Any, request: Json) -> Any:
+        return on.position
+
+    async def do_skip_missed(self, on: Any, request: Json) -> None:
+        on.skip_missed()
+
     async def do_watch(self, on: Any, request: Json) -> None:
         self._handles[request["as"]] = await done(on.watch(keys_of(request), **pick(request, "after")))
 
@@ -266,6 +353,8 @@ class Driver:
         self._handles[request["as"]] = on.mirror(keys_of(request))
 
     async def do_next(self, on: Any, request: Json) -> Any:
+        if isinstance(on, LOG_READERS):
+            return messages_of(await done(on.next()))
         if request.get("cancel") and isinstance(on, aio.Watcher):
             events = await cancel_after(request["wait"], on.next(), [])
         else:

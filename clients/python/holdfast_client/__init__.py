@@ -1,7 +1,7 @@
 """Python client for holdfast, a distributed, strongly consistent key-value store.
 
 Use `Client` with threads and `holdfast_client.aio.Client` with asyncio. Both provide key-value operations, atomic
-transactions, appends, watches, sessions, locks and leader election.
+transactions, logs, records, watches, sessions, locks and leader election.
 
     from holdfast_client import Client
 
@@ -16,6 +16,8 @@ states whether the request took effect.
 
 from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Records, Session, Watcher
 from ._elections import Leader
+from ._log_client import Consumer, Log, LogReader, Producer, Receipt
+from ._log_types import ConsumerStatus, LogRetention, LogStart, LogStatus, Message
 from ._messages import Certainty, Compared, Deleted, LockClaimant, LockHolder, LockReply, LockStatus, TransactionDone
 from ._pipelines import Snapshot
 from ._sessions import State
@@ -69,8 +71,10 @@ from .errors import (
     Code,
     Compacted,
     ConditionFailed,
+    Fenced,
     HoldfastError,
     LockNotAcquired,
+    MessagesMissed,
     NotACounter,
     NotHolder,
     OutcomeUnknown,
@@ -99,7 +103,9 @@ __all__ = [
     "Condition",
     "ConditionFailed",
     "Consistency",
+    "Consumer",
     "ConsumerOffset",
+    "ConsumerStatus",
     "CreateRevision",
     "Created",
     "Decided",
@@ -110,6 +116,7 @@ __all__ = [
     "Draft",
     "Event",
     "EventKind",
+    "Fenced",
     "Filter",
     "Found",
     "HoldfastError",
@@ -126,6 +133,13 @@ __all__ = [
     "LockNotAcquired",
     "LockReply",
     "LockStatus",
+    "Log",
+    "LogReader",
+    "LogRetention",
+    "LogStart",
+    "LogStatus",
+    "Message",
+    "MessagesMissed",
     "ModRevision",
     "Moment",
     "NotACounter",
@@ -136,12 +150,14 @@ __all__ = [
     "OutcomeUnknown",
     "Pipeline",
     "PipelineFailed",
+    "Producer",
     "Put",
     "PutSequential",
     "QuotaExceeded",
     "RangeItem",
     "Read",
     "ReaderPlace",
+    "Receipt",
     "Record",
     "Records",
     "Require",

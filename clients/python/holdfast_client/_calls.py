@@ -133,7 +133,7 @@ class Writes:
         # Iterate before the call starts, because the application's generator must not run inside the client.
         records = [Append(prefix, value, life) for value in values]
         check(bool(records), "append_batch needs at least one value")
-        return then(self.transaction(records, timeout), lambda done: _positions(prefix, done))
+        return then(self.transaction(records, timeout), lambda done: positions_of(prefix, done))
 
     def add(self, key: Text, amount: int, timeout: Optional[float]) -> Flow[int]:
         (result,) = (yield from self.transaction([Add(key, amount)], timeout)).results
@@ -155,7 +155,7 @@ def transaction_builder(operations: Sequence[Operation]) -> Callable[[Origin], A
     return lambda origin: messages.Append(origin, sent)
 
 
-def _positions(prefix: Text, done: TransactionDone) -> range:
+def positions_of(prefix: Text, done: TransactionDone) -> range:
     result = done.results[0] if done.results else None
     first = record_position(prefix, result.key) if isinstance(result, Created) else None
     if first is None:

@@ -32,10 +32,13 @@ from ._handles import (
     keep_original_error,
 )
 from ._locks import LocksStream, LockState
+from ._log_client import Log
+from ._log_types import LogStatus
+from ._logs import LogState, list_logs
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState, Snapshot, get_many
-from ._records import RecordStream
+from ._records import RecordStream, trim_records
 from ._sessions import SessionState, State
 from ._threads import Runner
 from ._transactions import Operation
@@ -49,6 +52,7 @@ from ._types import (
     Filter,
     Item,
     KeyChange,
+    KeyRange,
     Keys,
     Order,
     RangeItem,
@@ -60,6 +64,8 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
+
+ALL_NAMES = KeyRange.all()
 
 
 class Items(ItemsHandle[T]):
@@ -327,6 +333,7 @@ class Writer(Handle[Writes]):
     _txn_class = OptimisticTxn
     _pipeline = Pipeline
     _lock = Lock
+    _log = Log
 
     _runner: Runner
 
@@ -401,6 +408,23 @@ class Writer(Handle[Writes]):
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
         return self._runner.run(self._state.append_batch(prefix, values, timeout, encode_ttl(ttl)))
+
+    def trim_records(self, prefix: Text, before: int, *, timeout: Optional[float] = None) -> int:
+        """Deletes the records of `prefix` below the position `before`, oldest first, and returns their number.
+
+        Unlike a range delete, it keeps other keys, such as the records of `account-10` when it trims `account-1`. It sends several
+        transactions, so after an exception some records may be deleted. Call it again to delete the rest.
+
+        `timeout` is in seconds per request (default: the client's timeout).
+        """
+        return self._runner.run(trim_records(self._runner.core, self._state, prefix, before, timeout))
+
+    def log(self, name: Text) -> Log:
+        """Returns the `Log` with this name, without sending a request. The log of a `Session` appends exactly once.
+
+        A name has 1 to 255 bytes of UTF-8, without control characters.
+        """
+        return self._log(self._runner, LogState(self._runner.core, self._state, name))
 
     def add(self, key: Text, amount: int = 1, *, timeout: Optional[float] = None) -> int:
         """Atomically adds `amount` to a counter, and returns the new value.
@@ -651,6 +675,13 @@ class Client(ClientHandle, Writer):
         cluster is unreachable.
         """
         return self._records(self._runner, RecordStream(self._runner.core, timeout, prefix, first))
+
+    def logs(self, names: Keys = ALL_NAMES, *, timeout: Optional[float] = None) -> list[LogStatus]:
+        """Returns the status of each log whose name is in a range (default: all logs), sorted by name.
+
+        Raises `Unavailable` if a page takes more than `timeout` seconds (default: the client's timeout).
+        """
+        return self._runner.run(list_logs(self._runner.core, names, timeout))
 
     def commit_offset(self, reader: Text, revision: int, *, timeout: Optional[float] = None) -> None:
         """Stores the position of a named change feed consumer: it has processed all changes up to `revision`.

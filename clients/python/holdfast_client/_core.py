@@ -16,7 +16,7 @@ from ._links import AdaptiveDeadline, Latency, Link, is_name
 from ._login_grace import LoginGrace
 from ._messages import Certainty, Error, NodeStatus, Welcome
 from ._queue import PERIOD_SECONDS, Queues, Ticket
-from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, failure, is_refusal, is_safe_to_retry
+from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, call_failure, is_refusal, is_safe_to_retry
 from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
 from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
@@ -57,7 +57,10 @@ SLOW_CONNECT_SECONDS = 1.0
 SAMPLE_SECONDS = 0.1
 CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
 NOT_SENT = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
-MAY_WAIT = (messages.Watch, messages.LockAcquire, messages.LockClaim)
+POLLS = (messages.Watch, messages.LogRead)
+MAY_WAIT = (*POLLS, messages.LockAcquire, messages.LockClaim)
+NEED_ALL_MEMBERS = (messages.Append, messages.LogWrite, messages.LogRead, messages.LogList)
+"""Requests that no node can serve while one member is too old for them."""
 
 
 def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
@@ -81,8 +84,8 @@ def _is_repeatable(message: Any) -> bool:
 
 def _is_final(message: Any, answer: Error, attempts: Attempts, nodes: Sequence[str]) -> bool:
     """Whether a call that may use `nodes` must fail with `answer`."""
-    if type(message) is messages.Append and answer.code == Code.UNSUPPORTED_VERSION:
-        return True  # No node accepts an append while one member is too old for it.
+    if type(message) in NEED_ALL_MEMBERS and answer.code == Code.UNSUPPORTED_VERSION:
+        return True
     if is_refusal(answer):
         return attempts.refusing.issuperset(nodes)
     return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not is_safe_to_retry(message))
@@ -293,16 +296,16 @@ class Core:
             message = build()
             if self.closed:
                 self._check_allowed(message, attempts)
-            # A watch has no latency to learn from, and waits if any node responds.
-            extension = EXTENSION_SECONDS_MAX if attempts.was_answered and type(message) is messages.Watch else self._extension_seconds
+            # A watch or a log reader has no latency to learn from, and waits if any node responds.
+            extension = EXTENSION_SECONDS_MAX if attempts.was_answered and type(message) in POLLS else self._extension_seconds
             retry_until = until + extension if adapts else until
             if self.now >= retry_until:
                 if (rejection := self._rejection) and attempts.is_shut_out():
                     # A timeout would hide the cause, and ask for a retry that cannot succeed.
-                    raise failure(type(message), rejection, attempts.may_have_applied)
+                    raise call_failure(message, rejection, attempts.may_have_applied)
                 errors = attempts.describe() or answer.message
                 problem = f"request timed out after {(self.now if adapts else until) - began:.3g} s; last error: {errors}"
-                raise failure(type(message), answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
+                raise call_failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
 
             ticket = None
             try:
@@ -364,7 +367,7 @@ class Core:
                 if all(map(self._is_avoided, nodes)):
                     self._record_connect_latency(self.now - sent)
             if _is_final(message, answer, attempts, nodes) and not (awaits_login and answer.code == Code.UNAUTHENTICATED):
-                raise failure(type(message), answer, attempts.may_have_applied)
+                raise call_failure(message, answer, attempts.may_have_applied)
             self._check_allowed(message, attempts)
             if replica:
                 self._choose_next_replica(address, answer)
@@ -428,7 +431,7 @@ class Core:
                 f"request expired in the client's queue after {self.now - began:.3g} s, because the client makes more calls than the "
                 f"link or the cluster can serve ({queue.describe()}); reduce the load or raise the timeout"
             )
-            raise failure(type(message), Error(Code.TIMEOUT, Certainty.NOT_DONE, problem), attempts.may_have_applied)
+            raise call_failure(message, Error(Code.TIMEOUT, Certainty.NOT_DONE, problem), attempts.may_have_applied)
 
     def _request_status(self, address: str, until: float, lane: Lane) -> Send:
         request = encode_body(messages.Status())
@@ -509,7 +512,7 @@ class Core:
 
     def _check_allowed(self, message: Any, attempts: Attempts) -> None:
         if self.stopped or (self.closed and not isinstance(message, messages.SessionClose)):
-            raise failure(type(message), CLOSED, attempts.may_have_applied)
+            raise call_failure(message, CLOSED, attempts.may_have_applied)
 
     def _is_avoided(self, address: str) -> bool:
         return self.now < self._unreachable.get(address, 0.0)

@@ -14,9 +14,12 @@ from ._core import Core
 from ._credentials import Credentials, Path
 from ._exit import RUNNERS
 from ._locks import LockState
+from ._log_readers import ReaderState
+from ._logs import LogState
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState
 from ._platform import CLIENT_NAME, Endpoints, endpoints_of, now
+from ._producers import Batch, ProducerState
 from ._records import RecordStream
 from ._sessions import Listener, SessionState, State
 from ._transactions import Operation
@@ -139,6 +142,62 @@ class RecordsHandle(ItemsHandle[Record]):
         return self._state.position
 
 
+class LogHandle(Handle[LogState]):
+    """The properties of a log."""
+
+    def __repr__(self) -> str:
+        return f"<Log {self.name!r}>"
+
+    @property
+    def name(self) -> bytes:
+        """The name of the log."""
+        return self._state.name
+
+
+class ProducerHandle(Handle[ProducerState]):
+    """The properties of a producer."""
+
+    @property
+    def resumed_count(self) -> int:
+        """How many messages were stored under this producer's name when it was opened; 0 without a name. Skip as many to resume."""
+        return self._state.resumed_count
+
+    @property
+    def message_bytes_max(self) -> int:
+        """The size of the largest message that `send` accepts."""
+        return self._state.message_bytes_max
+
+
+class ReceiptHandle(Handle[ProducerState]):
+    """The place of a message in its producer's queue."""
+
+    def __init__(self, runner: Any, state: ProducerState, batch: Batch, index: int) -> None:
+        super().__init__(runner, state)
+        self._batch = batch
+        self._index = index
+
+
+class LogReaderHandle(Handle[ReaderState]):
+    """The members of a log's reader or consumer that send no request."""
+
+    def __init__(self, runner: Any, state: ReaderState) -> None:
+        super().__init__(runner, state)
+        # Cancel the long poll when the application drops the reader without closing it.
+        weakref.finalize(self, state.close).atexit = False
+
+    @property
+    def position(self) -> int:
+        """The position after the delivered messages. Pass it to `Log.reader` to resume, in any process.
+
+        Before the first read, it is 0 unless the reader starts at a position.
+        """
+        return self._state.position
+
+    def skip_missed(self) -> None:
+        """Continues at the oldest retained message after a read has raised `MessagesMissed`. Does nothing otherwise."""
+        self._runner.call(self._state.skip_missed)
+
+
 class OptimisticTxnHandle(Handle[OptimisticTxnState]):
     """The methods that buffer the writes of an optimistic transaction. They send no request."""
 
@@ -149,6 +208,13 @@ class OptimisticTxnHandle(Handle[OptimisticTxnState]):
     def delete(self, key: Text) -> None:
         """Buffers the deletion of a key until `commit`. The key does not have to exist."""
         self._state.write(key, None)
+
+    def append(self, prefix: Text, value: Text, *, ttl: Optional[float] = None) -> None:
+        """Buffers a record until `commit`, which appends it like `Client.append`. The transaction's reads do not see it.
+
+        A commit with a record is not resent after `OutcomeUnknown`, because that could append the record twice.
+        """
+        self._state.append(prefix, value, encode_ttl(ttl))
 
 
 class PipelineHandle(Handle[PipelineState]):
@@ -183,6 +249,11 @@ class PipelineHandle(Handle[PipelineState]):
     def add(self, key: Text, amount: int = 1) -> Self:
         """Adds an increment of a counter. Its result is the new value."""
         self._state.add(key, amount)
+        return self
+
+    def append(self, prefix: Text, value: Text, *, ttl: Optional[float] = None) -> Self:
+        """Adds the append of a record. Its result is the position, which need not follow the order of the calls."""
+        self._state.append(prefix, value, encode_ttl(ttl))
         return self
 
     def transaction(self, operations: Sequence[Operation]) -> Self:

@@ -8,6 +8,7 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 
 from . import _types
 from ._codec import Text, u8, u16, u32, u64, u128
+from ._log_types import LogOperation, LogStatus, ReadStart, StoredBatch
 from ._transactions import Operation, Result
 from ._types import ChangePosition, Consistency, ConsumerOffset, EventKind, Item, Items, KeyChange, KeyRange, Keys
 
@@ -328,6 +329,26 @@ class Locks(NamedTuple):
     limit: u32
 
 
+@_message(0x60, since=10)
+class LogWrite(NamedTuple):
+    origin: Origin
+    operations: Sequence[Operation]
+    log_operations: Sequence[LogOperation]
+
+
+@_message(0x61, since=10)
+class LogRead(NamedTuple):
+    log: Text
+    id: u64
+    start: ReadStart
+    wait: bool
+
+
+@_message(0x62, since=10)
+class LogList(NamedTuple):
+    names: KeyRange
+
+
 # Responses.
 
 
@@ -609,6 +630,28 @@ class LockList(NamedTuple):
     now_ms: u64
     more: bool
     locks: Sequence[LockStatus]
+
+
+@_message(0xE0, since=10)
+class LogWritten(NamedTuple):
+    revision: u64
+    number: u64
+    bytes_max: u32
+
+
+@_message(0xE1, since=10)
+class LogPage(NamedTuple):
+    id: u64
+    start: u64
+    next: u64
+    more: bool
+    batches: Sequence[StoredBatch]
+
+
+@_message(0xE2, since=10)
+class LogStatuses(NamedTuple):
+    more: bool
+    logs: Sequence[LogStatus]
 
 
 @_message(0xFF)

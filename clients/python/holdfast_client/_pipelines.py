@@ -9,14 +9,14 @@ from typing import Any, Callable, NamedTuple, Optional, cast
 
 from . import _messages as messages
 from ._batches import Part
-from ._calls import Expected, Writes, expect_of, transaction_builder
-from ._codec import Text
+from ._calls import Expected, Writes, expect_of, positions_of, transaction_builder
+from ._codec import Text, to_bytes
 from ._core import Core
 from ._frames import Body, encode_body
 from ._layouts import new_record
 from ._messages import NO_SESSION, Certainty, Error
 from ._steps import Flow
-from ._transactions import Add, Operation, Put
+from ._transactions import Add, Append, Operation, Put
 from ._types import Consistency, Item, KeyRange, Keys
 from .errors import Code, Compacted, HoldfastError, PipelineFailed, error_of
 
@@ -74,6 +74,11 @@ class PipelineState:
 
     def add(self, key: Text, amount: int) -> None:
         self._add(messages.Transaction(NO_SESSION, [Add(key, amount)]), ADDED)
+
+    def append(self, prefix: Text, value: Text, life: int) -> None:
+        stem = to_bytes(prefix)
+        reply = Reply(messages.TransactionDone, lambda done: positions_of(stem, done).start)
+        self._add(transaction_builder([Append(stem, value, life)])(NO_SESSION), reply)
 
     def transaction(self, operations: Sequence[Operation]) -> None:
         self._add(transaction_builder(operations)(NO_SESSION), COMMITTED)

@@ -1,4 +1,4 @@
-"""Reads the records of a prefix in order: first the stored ones in pages, then new ones from a watch.
+"""Trims the records of a prefix, and reads them in order: first the stored ones in pages, then new ones from a watch.
 
 Each page may have a later revision than the one before, because no record is appended before a stored one. The reader therefore
 needs no history, and returns to reading pages when its watch falls behind compaction.
@@ -6,16 +6,20 @@ needs no history, and returns to reading pages when its watch falls behind compa
 
 from __future__ import annotations
 
-from typing import Optional
+from typing import Optional, cast
 
 from . import _messages as messages
-from ._calls import Stream
+from ._calls import Stream, Writes
 from ._codec import Text, to_bytes
 from ._core import Core
 from ._steps import Flow
+from ._transactions import OPERATION_BYTES, Delete, DeletedCount
 from ._types import EVERYTHING, ChangePosition, Consistency, EventKind, Item, KeyRange, Order, Record, record_key, record_position
 from ._watches import WatchStream
 from .errors import Code, Compacted, HoldfastError
+
+TRIM_BYTES = 256 * 1024
+"""The size of a transaction that deletes records, unless the cluster's limit is lower."""
 
 
 class RecordStream(Stream[Record]):
@@ -114,3 +118,29 @@ class RecordStream(Stream[Record]):
         else:
             watch = messages.Watch(keys, ChangePosition(page.revision), EventKind.SET, False, False, False)
             self._watch = WatchStream(self._core, self._timeout, watch)
+
+
+def trim_records(core: Core, writes: Writes, prefix: Text, before: int, timeout: Optional[float]) -> Flow[int]:
+    """Deletes records key by key, because their range also contains the records of longer prefixes that continue with a digit."""
+    unread = KeyRange(record_key(prefix, 0), record_key(prefix, before))
+    # A delete has two bounds, each about as long as the key.
+    count_max = TRIM_BYTES // (OPERATION_BYTES + 2 * len(unread.start) + 1)
+    deleted, has_more = 0, before > 0
+    while has_more:
+        scan = messages.Scan(Consistency.LINEARIZABLE, 0, unread, Order.ASCENDING, 0, True, EVERYTHING)
+        page = yield from core.call(lambda: scan, core.until(timeout), messages.RangePage)  # noqa: B023 (called in this iteration)
+        deletes = [Delete(key) for key, _ in page.items if record_position(prefix, key) is not None]
+        while deletes:
+            part = deletes[: max(1, count_max)]
+            try:
+                done = yield from writes.transaction(part, timeout)
+            except HoldfastError as error:
+                if error.code != Code.TOO_LARGE or len(part) == 1:
+                    raise
+                count_max = len(part) // 2
+                continue
+            deleted += sum(cast(DeletedCount, result).deleted for result in done.results)
+            del deletes[: len(part)]
+        if has_more := page.more:
+            unread = unread.after(page.items[-1].key)
+    return deleted

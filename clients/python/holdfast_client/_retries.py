@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Optional
 
 from . import _messages as messages
+from ._log_types import AdvanceCursor, OpenCursor, Trim
 from ._messages import Certainty, Error
 from ._steps import Unreachable
 from ._traffic import READS
@@ -86,7 +87,20 @@ def ends_race(error: Error, is_first: bool) -> bool:
 def is_safe_to_retry(message: Any) -> bool:
     """Whether the request is safe to resend: it is idempotent, or its session deduplicates it."""
     origin: Optional[messages.Origin] = getattr(message, "origin", None)
-    return origin is None or origin.session != 0
+    return origin is None or origin.session != 0 or (type(message) is messages.LogWrite and _is_idempotent(message))
+
+
+def _is_idempotent(write: messages.LogWrite) -> bool:
+    kinds = [type(operation.action) for operation in write.log_operations]
+    return kinds[0] is AdvanceCursor or (not write.operations and {OpenCursor, Trim}.issuperset(kinds))
+
+
+def call_failure(message: Any, answer: Error, may_have_applied: bool) -> HoldfastError:
+    """Like `failure`, for any request. Outside a session, no error proves that an earlier attempt to write a log had no effect."""
+    is_in_doubt = may_have_applied and type(message) is messages.LogWrite and message.origin.session == 0
+    if is_in_doubt and answer.certainty is Certainty.NOT_DONE:
+        answer = answer._replace(certainty=Certainty.UNKNOWN)
+    return failure(type(message), answer, may_have_applied)
 
 
 def failure(request: type, answer: Error, may_have_applied: bool) -> HoldfastError:

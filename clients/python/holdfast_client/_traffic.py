@@ -47,6 +47,8 @@ STATE_READS = frozenset(
         messages.Readers,
         messages.LockQuery,
         messages.Locks,
+        messages.LogRead,
+        messages.LogList,
     }
 )
 """The requests that read the replicated state, which any node can serve."""

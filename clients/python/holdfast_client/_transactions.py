@@ -15,6 +15,9 @@ from ._types import EVERYTHING, Consistency, Filter, Items, KeyRange, Keys, Orde
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+OPERATION_BYTES = 48
+"""What an operation adds to the size of a transaction, besides its keys and values."""
+
 
 class Relation(IntEnum):
     """The comparison of a stored value (left) with a given value (right)."""

@@ -1,7 +1,8 @@
 """The asyncio client: `Client` has the same methods as `holdfast_client.Client`.
 
 Await the methods that send a request, and use `async for` and `async with`. The methods `range`, `history`, `locks`,
-`observe`, `mirror`, `records`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not awaited.
+`observe`, `mirror`, `records`, `log`, `reader`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not
+awaited.
 
 Tasks share the connections to a node. Cancelling a call does not affect other calls. A cancelled write is discarded if it
 was not sent yet, and may otherwise still take effect. A cancelled acquire is withdrawn, and iterators keep their progress.
@@ -15,6 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, overload
 
 from . import _client as threads
+from . import _log_client as logs
 from ._calls import Writes
 from ._elections import Leader, LeadershipState
 from ._handles import (
@@ -22,13 +24,18 @@ from ._handles import (
     Handle,
     ItemsHandle,
     LockHandle,
+    LogHandle,
+    LogReaderHandle,
     OptimisticTxnHandle,
     PipelineHandle,
+    ProducerHandle,
+    ReceiptHandle,
     RecordsHandle,
     SessionHandle,
     WatcherHandle,
     keep_original_error,
 )
+from ._log_types import Message
 from ._messages import LockStatus
 from ._tasks import Runner
 from ._types import Event, KeyChange, RangeItem, Record
@@ -145,11 +152,111 @@ class Records(RecordsHandle, Items[Record]):
         await self.close()
 
 
+class Receipt(ReceiptHandle):
+    """The pending result of `Producer.send`. The message is sent whether or not the application keeps its receipt."""
+
+    _runner: Runner
+
+    wait = _awaited(logs.Receipt.wait)
+
+
+class Producer(ProducerHandle):
+    """Appends messages to a log in the background, exactly once and in the order of the calls. Returned by `Log.producer`.
+
+    Gathered calls of `send` keep the order of the arguments, and a cancelled `send` has not queued its message. The first batch
+    that fails ends the producer: later receipts and all later calls raise the same error. Leaving an `async with` block calls
+    `close`, except after a cancellation.
+    """
+
+    _receipt = Receipt
+
+    _runner: Runner
+
+    send = _awaited(logs.Producer.send, Receipt)
+    flush = _awaited(logs.Producer.flush)
+    # Unlike other cleanups, `close` waits for its turn, because it must not overtake an earlier `send`.
+    close = _awaited(logs.Producer.close)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        if error is None or isinstance(error, Exception):
+            with keep_original_error(error):
+                await self.close()
+        else:
+            self._state.abandon()
+
+
+class LogReader(LogReaderHandle):
+    """An asynchronous iterator over the stored and the future messages of a log, returned by `Log.reader`.
+
+    Messages arrive once each and in order, across reconnects, leader changes and cancelled calls. A read raises `MessagesMissed` if
+    unread messages were trimmed or the log was deleted. It raises `Unavailable` if the cluster is unreachable; read again to resume.
+    """
+
+    _runner: Runner
+
+    next = _awaited(logs.LogReader.next)
+    try_next = _awaited(logs.LogReader.try_next)
+    close = _awaited(logs.LogReader.close, is_cleanup=True)
+
+    def __aiter__(self) -> AsyncIterator[Message]:
+        return self
+
+    async def __anext__(self) -> Message:
+        await _await_turn(self._runner)
+        for message in await self._runner.run(self._state.next_one()):
+            return message
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        await self.close()
+
+
+class Consumer(LogReader):
+    """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer`.
+
+    Only `commit` stores the position; closing the consumer does not.
+    """
+
+    commit = _awaited(logs.Consumer.commit)
+
+
+class Log(LogHandle):
+    """A named sequence of messages, returned by `Client.log` and `Session.log`. The first append creates the log.
+
+    Await every method except `reader`. The log of a `Session` retries its writes safely.
+    """
+
+    _producer = Producer
+    _reader = LogReader
+    _consumer = Consumer
+
+    _runner: Runner
+
+    append = _awaited(logs.Log.append)
+    append_batch = _awaited(logs.Log.append_batch)
+    producer = _awaited(logs.Log.producer, Producer)
+    reader = _returning(logs.Log.reader, LogReader)
+    consumer = _awaited(logs.Log.consumer, Consumer)
+    status = _awaited(logs.Log.status)
+    trim = _awaited(logs.Log.trim)
+    retain = _awaited(logs.Log.retain)
+    delete = _awaited(logs.Log.delete)
+    move_consumer = _awaited(logs.Log.move_consumer)
+    forget_consumer = _awaited(logs.Log.forget_consumer)
+    forget_producer = _awaited(logs.Log.forget_producer)
+
+
 class OptimisticTxn(OptimisticTxnHandle):
     """An optimistic transaction for one task, returned by `Client.draft` and `Session.draft`.
 
     The transaction reads at one revision, buffers its writes, and commits them only if nothing that it read has changed. Repeat
-    the reads and writes in a loop until `commit` returns `True`. `put` and `delete` are not awaited.
+    the reads and writes in a loop until `commit` returns `True`. `put`, `delete` and `append` are not awaited.
     """
 
     _runner: Runner
@@ -240,6 +347,7 @@ class Writer(Handle[Writes]):
     _txn_class = OptimisticTxn
     _pipeline = Pipeline
     _lock = Lock
+    _log = Log
 
     _runner: Runner
 
@@ -249,6 +357,8 @@ class Writer(Handle[Writes]):
     transaction = _awaited(threads.Writer.transaction)
     append = _awaited(threads.Writer.append)
     append_batch = _awaited(threads.Writer.append_batch)
+    trim_records = _awaited(threads.Writer.trim_records)
+    log = _returning(threads.Writer.log, Log)
     add = _awaited(threads.Writer.add)
     fence_advance = _awaited(threads.Writer.fence_advance)
     draft = _returning(threads.Writer.draft, OptimisticTxn)
@@ -317,6 +427,7 @@ class Client(ClientHandle, Writer):
     watch = _awaited(threads.Client.watch, Watcher)
     mirror = _returning(threads.Client.mirror, Watcher)
     records = _returning(threads.Client.records, Records)
+    logs = _awaited(threads.Client.logs)
     commit_offset = _awaited(threads.Client.commit_offset)
     keep_place = commit_offset
     readers = _awaited(threads.Client.readers)

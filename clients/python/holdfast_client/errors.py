@@ -39,11 +39,13 @@ class Code(IntEnum):
     SEQUENCE_REUSED = 305
     TOKEN_PASSED = 306
     LIMIT_DIFFERS = 307
+    FENCED = 308
     COMPACTED = 400
     FUTURE_REVISION = 401
     CONDITION_FAILED = 402
     NOT_A_COUNTER = 403
     NOT_EMPTY = 404
+    MESSAGES_MISSED = 405
     INTERNAL = 500
     CORRUPT = 501
 
@@ -108,6 +110,14 @@ class TokenPassed(HoldfastError):
     """
 
 
+class Fenced(HoldfastError):
+    """The producer or consumer of a log was replaced by a newer one of its name, or was moved or forgotten. Nothing was changed."""
+
+
+class MessagesMissed(HoldfastError):
+    """Messages that the reader has not read were trimmed, or the log was deleted. Call `skip_missed` to continue without them."""
+
+
 class Compacted(HoldfastError):
     """The requested revision was removed by compaction. The message gives the oldest readable revision.
 
@@ -157,6 +167,8 @@ _TYPES: dict[int, type[HoldfastError]] = {
     Code.SESSION_EXPIRED: SessionLost,
     Code.NOT_HOLDER: NotHolder,
     Code.TOKEN_PASSED: TokenPassed,
+    Code.FENCED: Fenced,
+    Code.MESSAGES_MISSED: MessagesMissed,
     Code.COMPACTED: Compacted,
     Code.CONDITION_FAILED: ConditionFailed,
     Code.NOT_A_COUNTER: NotACounter,
@@ -172,6 +184,11 @@ def error_of(answer: Error) -> HoldfastError:
     code = Code(answer.code) if answer.code in _CODES else answer.code
     message = f"{answer.message} (the request may have taken effect)" if unknown else answer.message
     return kind(message, code, answer.certainty, None if answer.retry_after_ms is None else answer.retry_after_ms / 1000)
+
+
+def copy_of(error: HoldfastError) -> HoldfastError:
+    """Copies a stored error that several calls raise, so that they do not share a traceback."""
+    return type(error)(error.message, error.code, error.certainty, error.retry_after)
 
 
 def check(is_valid: bool, problem: str) -> None:

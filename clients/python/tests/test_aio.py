@@ -66,6 +66,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(item and item.value, b"10")
 
     def test_both_clients_have_the_same_methods(self) -> None:
-        for name in ("Client", "Items", "Leadership", "Lock", "OptimisticTxn", "Pipeline", "Records", "Session"):
+        logs = ("Consumer", "Log", "LogReader", "Producer", "Receipt")
+        for name in ("Client", "Items", "Leadership", "Lock", "OptimisticTxn", "Pipeline", "Records", "Session", *logs):
             threads, tasks = ({method for method in dir(getattr(module, name)) if method[0] != "_"} for module in (holdfast_client, aio))
             self.assertEqual(threads, tasks)

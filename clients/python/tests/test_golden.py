@@ -9,6 +9,7 @@ from support import (
     GOLDEN,
 )
 
+from holdfast_client import _log_types as g
 from holdfast_client import _messages as m
 from holdfast_client import _transactions as t
 from holdfast_client import _types as y
@@ -20,6 +21,16 @@ REQUEST_ID = 0x0102030405060708
 ORIGIN = m.Origin(5, 18, 17)
 JOBS = y.KeyRange(b"jobs/", b"jobs0")
 BONN = y.Item(2, 9, 3, 0, b"Bonn")
+TIME_MS = 1700000000000
+PLAIN_BATCH = b"\x01\x00\x01\x00\x03\x00\x04paid\x00\x04sent"
+MERGED_BATCH = b"\x01\x00\x02\xa0\x02\x03\xe8\x07\x00\x01\x00\x04paid\x00\x04sent\x04done"
+APPEND = g.AppendBatch(None, PLAIN_BATCH)
+RETENTION = g.LogRetention(60000, 1 << 30)
+
+
+def log_write(*actions: g.LogAction) -> m.LogWrite:
+    return m.LogWrite(m.NO_SESSION, (), tuple(g.LogOperation(b"orders", action) for action in actions))
+
 
 SAMPLES = {
     "append": m.Append(
@@ -75,6 +86,7 @@ SAMPLES = {
     "hello_version_7": m.Hello(1, 7, None, "golden"),
     "hello_version_8": m.Hello(1, 8, None, "golden"),
     "hello_version_9": m.Hello(1, 9, None, "golden"),
+    "hello_version_10": m.Hello(1, 10, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
     "history_before": m.History(y.Consistency.LINEARIZABLE, b"city", 9, 10),
     "history_page": m.HistoryPage(
@@ -119,6 +131,31 @@ SAMPLES = {
     "lock_wait": m.LockAcquire(ORIGIN, b"job", 2000),
     "lock_wait_for_ever": m.LockAcquire(ORIGIN, b"job", 2**64 - 1),
     "locks": m.Locks(y.Consistency.LINEARIZABLE, y.KeyRange(b"jo", b"jp"), 10),
+    "log_append": log_write(APPEND),
+    "log_append_after": log_write(g.AppendBatch(9, PLAIN_BATCH))._replace(origin=ORIGIN, operations=(t.Require(t.Holds(b"job", 41)),)),
+    "log_commit": m.LogWrite(
+        m.NO_SESSION,
+        (t.Put(b"city", b"Berlin"),),
+        (g.LogOperation(b"orders", g.AdvanceCursor(g.CursorKind.CONSUMER, b"billing", 9, 2, 13)), g.LogOperation(b"invoices", APPEND)),
+    ),
+    "log_delete": log_write(g.DeleteLog()),
+    "log_forget": log_write(g.ForgetCursor(g.CursorKind.PRODUCER, b"", 9)),
+    "log_list": m.LogList(y.KeyRange(b"or", b"os")),
+    "log_move": log_write(g.MoveConsumer(b"billing", 11)),
+    "log_open": log_write(g.OpenCursor(g.CursorKind.CONSUMER, b"billing")),
+    "log_page": m.LogPage(7, 11, 304, True, (g.StoredBatch(300, TIME_MS, MERGED_BATCH), g.StoredBatch(303, TIME_MS + 5, PLAIN_BATCH))),
+    "log_page_empty": m.LogPage(0, 1, 1, False, ()),
+    "log_produce": log_write(g.AdvanceCursor(g.CursorKind.PRODUCER, b"shop", 9, 2, 13), APPEND),
+    "log_read_beginning": m.LogRead(b"orders", 0, g.AtBeginning(), False),
+    "log_read_end": m.LogRead(b"orders", 0, g.AtEnd(), True),
+    "log_read_position": m.LogRead(b"orders", 7, g.AtPosition(11), True),
+    "log_read_time": m.LogRead(b"orders", 0, g.AtTime(TIME_MS), False),
+    "log_retain": log_write(g.Retain(RETENTION)),
+    "log_statuses": m.LogStatuses(
+        True, (g.LogStatus(b"orders", 11, 303, 6, 45, RETENTION, False, 2, (g.ConsumerStatus(b"billing", 13, 4),)),)
+    ),
+    "log_trim": log_write(g.Trim(11)),
+    "log_written": m.LogWritten(12, 10, 1 << 20),
     "member_add": m.ChangeMembers(m.Change.ADD, 4, 1),
     "member_list": m.MemberList(
         1,
@@ -242,7 +279,7 @@ SAMPLES = {
 
 # Only the administrative commands of the CLI use these messages, so this client does not implement them.
 BULK_MESSAGES = {"import", "import_tree", "lease_grant", "lease_revoke", "leases", "set_priority", "bulk_done", "lease_list"}
-BULK_MESSAGES |= {"set_quota", "remove_quota", "quotas", "clients", "quota_list", "client_list"}
+BULK_MESSAGES |= {"set_quota", "remove_quota", "quotas", "clients", "quota_list", "client_list", "log_begin_restore", "log_restore"}
 
 
 class Golden(unittest.TestCase):

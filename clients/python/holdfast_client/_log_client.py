@@ -1,0 +1,247 @@
+"""The blocking interface of logs. As in `_client`, the asyncio client reuses each method that returns the runner's result."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Optional
+
+from ._codec import Text, to_bytes
+from ._core import immediately, then
+from ._handles import LogHandle, LogReaderHandle, ProducerHandle, ReceiptHandle, keep_original_error
+from ._log_readers import BYTES_MAX, MESSAGES_MAX, ConsumerState, ReaderState
+from ._log_types import CursorKind, DeleteLog, ForgetCursor, LogStart, LogStatus, Message, Trim, read_start_of
+from ._producers import ProducerState
+from ._threads import Runner
+from ._transactions import Condition, Operation
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Receipt(ReceiptHandle):
+    """The pending result of `Producer.send`. The message is sent whether or not the application keeps its receipt."""
+
+    _runner: Runner
+
+    def wait(self, *, timeout: Optional[float] = None) -> int:
+        """Waits until the message is stored, and returns its position. Raises the producer's error if the producer failed first.
+
+        Raises `OutcomeUnknown` after `timeout` seconds (default: no limit). The producer then keeps sending the message.
+        """
+        return self._runner.run(self._state.wait(self._batch, self._index, timeout))
+
+
+class Producer(ProducerHandle):
+    """Appends messages to a log in the background, exactly once and in the order of the calls. Returned by `Log.producer`.
+
+    The producer sends a message at once if it is idle, and otherwise collects messages into batches. The first batch that fails
+    ends the producer: later receipts and all later calls raise the same error. Leaving a `with` block calls `close`, except after
+    an interrupt.
+    """
+
+    _receipt = Receipt
+
+    _runner: Runner
+
+    def send(self, message: Text, *, timeout: Optional[float] = None) -> Receipt:
+        """Queues a message, and returns its `Receipt`. Waits only while the queue is full, at about 2 MiB.
+
+        Raises `Unavailable` if there is no room within `timeout` seconds (default: no limit), and `HoldfastError` with the code
+        `TOO_LARGE` if the message exceeds `message_bytes_max`. In both cases it is not queued, and the producer stays usable.
+        """
+        sending = self._state.send(to_bytes(message), timeout)
+        return self._runner.run(then(sending, lambda place: self._receipt(self._runner, self._state, *place)))
+
+    def flush(self, *, timeout: Optional[float] = None) -> None:
+        """Waits until the messages of all earlier calls are stored. Raises the producer's error if it has failed.
+
+        Raises `OutcomeUnknown` after `timeout` seconds (default: no limit). The producer then keeps sending the messages.
+        """
+        return self._runner.run(self._state.flush(timeout))
+
+    def close(self, *, timeout: Optional[float] = None) -> None:
+        """Refuses further messages, and flushes the queued ones like `flush`. Closing the client does not flush them."""
+        return self._runner.run(self._state.close(timeout))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        if error is None or isinstance(error, Exception):
+            with keep_original_error(error):
+                self.close()
+        else:
+            self._state.abandon()
+
+
+class LogReader(LogReaderHandle):
+    """A blocking iterator over the stored and the future messages of a log, returned by `Log.reader`.
+
+    Messages arrive once each and in order, across reconnects and leader changes. A read raises `MessagesMissed` if unread messages
+    were trimmed or the log was deleted. It raises `Unavailable` if the cluster is unreachable; read again to resume.
+    """
+
+    _runner: Runner
+
+    def next(self, *, timeout: Optional[float] = None) -> list[Message]:
+        """Returns the next stored messages within the reader's limits, or waits up to `timeout` seconds (default: forever) for new ones.
+
+        An empty list means that the timeout expired. Raises `HoldfastError` if the reader is closed.
+        """
+        return self._runner.run(self._state.next(timeout))
+
+    def try_next(self) -> list[Message]:
+        """Like `next`, but never waits for new messages. An empty list means that all messages stored before this call were delivered."""
+        return self._runner.run(self._state.try_next())
+
+    def close(self) -> None:
+        """Stops reading: iteration ends, and `next` raises `HoldfastError`. Another thread or task may call this while one is waiting."""
+        return self._runner.run(immediately(self._state.close))
+
+    def __iter__(self) -> Iterator[Message]:
+        return self
+
+    def __next__(self) -> Message:
+        for message in self._runner.run(self._state.next_one()):
+            return message
+        raise StopIteration
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+        self.close()
+
+
+class Consumer(LogReader):
+    """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer`.
+
+    Only `commit` stores the position; closing the consumer does not.
+    """
+
+    _state: ConsumerState
+
+    def commit(
+        self,
+        operations: Iterable[Operation] = (),
+        *,
+        appends: Optional[Mapping[Any, Iterable[Text]]] = None,
+        timeout: Optional[float] = None,
+    ) -> None:
+        """Stores `position`, applies `operations` and appends to other logs, all atomically and exactly once.
+
+        The operations are `Require`, `Put`, `Delete`, `Add` and `Advance`. `appends` maps the names of logs to lists of messages.
+        A commit has the size limit of a transaction.
+
+        Raises `Fenced` if the consumer was opened again, moved or forgotten, and `Unavailable` or `OutcomeUnknown` after `timeout`
+        seconds (default: the consumer's timeout). A commit that fails or is cancelled ends the consumer, so that later calls raise
+        its error. Open the consumer again to continue from the stored position.
+        """
+        return self._runner.run(self._state.commit(operations, appends or {}, timeout))
+
+
+class Log(LogHandle):
+    """A named sequence of messages, returned by `Client.log` and `Session.log`. The first append creates the log.
+
+    Each `timeout` is in seconds (default: the client's timeout). A write raises `Unavailable` if it timed out without taking
+    effect, and `OutcomeUnknown` if it may have taken effect. The log of a `Session` retries its writes safely.
+
+    Until every member supports logs, requests raise `HoldfastError` with the code `UNSUPPORTED_VERSION` or `UPGRADE_PENDING`.
+    """
+
+    _producer = Producer
+    _reader = LogReader
+    _consumer = Consumer
+
+    _runner: Runner
+
+    def append(
+        self, message: Text, *, after: Optional[int] = None, operations: Iterable[Operation] = (), timeout: Optional[float] = None
+    ) -> int:
+        """Appends a message, and returns its position. Concurrent appends have no order; use a `producer` for that.
+
+        With `after`, raises `ConditionFailed` unless that is the position of the log's last message, or is 0 and the log never had
+        a message. `operations` are applied atomically with the append: `Require`, `Put`, `Delete`, `Add` and `Advance`.
+        """
+        return self._runner.run(then(self._state.append([message], after, operations, timeout), lambda positions: positions.start))
+
+    def append_batch(
+        self,
+        messages: Iterable[Text],
+        *,
+        after: Optional[int] = None,
+        operations: Iterable[Operation] = (),
+        timeout: Optional[float] = None,
+    ) -> range:
+        """Appends all `messages` or none, like `append`, and returns their consecutive positions.
+
+        The batch has at least one message, and the size limit of a transaction.
+        """
+        return self._runner.run(self._state.append(messages, after, operations, timeout))
+
+    def producer(self, name: Optional[Text] = None, *, require: Iterable[Condition] = (), timeout: Optional[float] = None) -> Producer:
+        """Opens a `Producer`. With a `name`, it fences the previous producer of that name, and has that producer's `resumed_count`.
+
+        Each batch is stored only if all conditions in `require` are true, such as `holds(lock.name, lock.token)`. `timeout` limits
+        this call (default: the client's timeout) and the retries of each batch (default: 120 s).
+        """
+        opening = ProducerState.open(self._runner.core, self.name, name, require, timeout)
+        return self._runner.run(then(opening, lambda state: self._producer(self._runner, state)))
+
+    def reader(
+        self,
+        start: LogStart = "beginning",
+        *,
+        messages_max: int = MESSAGES_MAX,
+        bytes_max: int = BYTES_MAX,
+        timeout: Optional[float] = None,
+    ) -> LogReader:
+        """Returns a `LogReader` that starts at a position, a `datetime`, `"beginning"` or `"end"`. A missing log reads as empty.
+
+        The first read sends the first request, and determines where the end is. One call delivers at most `messages_max` messages
+        with at most `bytes_max` bytes of values, but always at least one message. `timeout` is the time after which a read raises
+        `Unavailable` if the cluster is unreachable.
+        """
+        return self._reader(self._runner, ReaderState(self._runner.core, self.name, read_start_of(start), messages_max, bytes_max, timeout))
+
+    def consumer(
+        self, name: Text, *, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX, timeout: Optional[float] = None
+    ) -> Consumer:
+        """Opens a `Consumer` at its committed position, and fences the previous consumer of that name.
+
+        A new consumer starts at the beginning. The limits and the timeout are those of `reader`.
+        """
+        opening = ConsumerState.open(self._runner.core, self.name, name, messages_max, bytes_max, timeout)
+        return self._runner.run(then(opening, lambda state: self._consumer(self._runner, state)))
+
+    def status(self, *, timeout: Optional[float] = None) -> Optional[LogStatus]:
+        """Returns the extent, retention and consumers of the log, or `None` if it does not exist."""
+        return self._runner.run(self._state.status(timeout))
+
+    def trim(self, before: int, *, timeout: Optional[float] = None) -> None:
+        """Discards the messages below the position `before`."""
+        return self._runner.run(self._state.apply(Trim(before), timeout))
+
+    def retain(self, *, age: Optional[float] = None, size_bytes: Optional[int] = None, timeout: Optional[float] = None) -> None:
+        """Replaces both retention limits, and applies them. `None` means no limit.
+
+        The cluster discards whole batches, oldest first, once they are `age` seconds old or the log exceeds `size_bytes`.
+        """
+        return self._runner.run(self._state.retain(age, size_bytes, timeout))
+
+    def delete(self, *, timeout: Optional[float] = None) -> None:
+        """Deletes the log with its messages, retention, producers and consumers, if it exists."""
+        return self._runner.run(self._state.apply(DeleteLog(), timeout))
+
+    def move_consumer(self, name: Text, to: LogStart, *, timeout: Optional[float] = None) -> None:
+        """Moves a consumer to a position, a `datetime`, `"beginning"` or `"end"`, and fences it if it is running."""
+        return self._runner.run(self._state.move_consumer(name, to, timeout))
+
+    def forget_consumer(self, name: Text, *, timeout: Optional[float] = None) -> None:
+        """Deletes a consumer's stored position, if it exists, and fences the consumer if it is running."""
+        return self._runner.run(self._state.apply(ForgetCursor(CursorKind.CONSUMER, name), timeout))
+
+    def forget_producer(self, name: Text, *, timeout: Optional[float] = None) -> None:
+        """Deletes a named producer's stored count, if it exists, and fences the producer if it is running."""
+        return self._runner.run(self._state.apply(ForgetCursor(CursorKind.PRODUCER, name), timeout))

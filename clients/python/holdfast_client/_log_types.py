@@ -1,0 +1,157 @@
+"""The data types of logs. A type's position in its union is its tag in the protocol.
+
+The actions that restore a log are missing, because only the CLI uses them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from enum import IntEnum
+from typing import Literal, NamedTuple, Optional, Union
+
+from ._codec import Text, u64
+from ._types import POSITION_MAX
+
+
+class Message(NamedTuple):
+    """A message of a log, delivered by a `LogReader` or a `Consumer`."""
+
+    position: int
+    """The position that the cluster has assigned. Positions rise, and have gaps."""
+    time_ms: int
+    """When the cluster stored the message, in milliseconds since the Unix epoch."""
+    value: bytes
+
+
+class LogRetention(NamedTuple):
+    """The limits beyond which the cluster trims a log. 0 means no limit."""
+
+    age_ms: u64 = 0
+    size_bytes: u64 = 0
+
+
+class ConsumerStatus(NamedTuple):
+    """The progress of a log's consumer."""
+
+    name: bytes
+    position: u64
+    """The position from which the consumer continues."""
+    lag: u64
+    """The number of retained messages from that position on."""
+
+
+class LogStatus(NamedTuple):
+    """The extent, retention and consumers of a log. A count that starts within a merged batch is an estimate."""
+
+    name: bytes
+    first: u64
+    """The position at which the retained messages begin, or 0 if there are none."""
+    last: u64
+    """The position of the last message that was appended, even if it is trimmed; 0 if there is none."""
+    messages: u64
+    """The number of retained messages."""
+    size_bytes: u64
+    """The size of the retained batches as they were appended."""
+    retention: LogRetention
+    is_restoring: bool
+    """Whether an unfinished restore makes the log unavailable."""
+    producers: u64
+    """The number of named producers."""
+    consumers: Sequence[ConsumerStatus]
+
+
+class StoredBatch(NamedTuple):
+    """An encoded batch, with the position and the time of its last message."""
+
+    position: u64
+    time_ms: u64
+    data: bytes
+
+
+class AtBeginning(NamedTuple):
+    pass
+
+
+class AtPosition(NamedTuple):
+    position: u64
+
+
+class AtTime(NamedTuple):
+    time_ms: u64
+
+
+class AtEnd(NamedTuple):
+    pass
+
+
+ReadStart = Union[AtBeginning, AtPosition, AtTime, AtEnd]
+
+LogStart = Union[int, datetime, Literal["beginning", "end"]]
+"""A place in a log: a position, the first message at or after a time, the oldest retained message, or after the last message."""
+
+
+def read_start_of(start: LogStart) -> ReadStart:
+    if isinstance(start, datetime):
+        return AtTime(max(0, round(start.timestamp() * 1000)))
+    if isinstance(start, int) and 0 <= start <= POSITION_MAX:
+        return AtPosition(start)
+    if start in ("beginning", "end"):
+        return AtBeginning() if start == "beginning" else AtEnd()
+    raise ValueError(f'a start must be a position between 0 and {POSITION_MAX}, a datetime, "beginning" or "end", not {start!r}')
+
+
+class CursorKind(IntEnum):
+    """The owner of a cursor, which is a record in a log that has an epoch and a progress."""
+
+    PRODUCER = 0
+    CONSUMER = 1
+
+
+class AppendBatch(NamedTuple):
+    last: Optional[u64]
+    batch: bytes
+
+
+class OpenCursor(NamedTuple):
+    kind: CursorKind
+    name: Text
+
+
+class AdvanceCursor(NamedTuple):
+    kind: CursorKind
+    name: Text
+    epoch: u64
+    sequence: u64
+    progress: u64
+
+
+class MoveConsumer(NamedTuple):
+    name: Text
+    position: u64
+
+
+class ForgetCursor(NamedTuple):
+    kind: CursorKind
+    name: Text
+    epoch: u64 = 0
+
+
+class Trim(NamedTuple):
+    before: u64
+
+
+class Retain(NamedTuple):
+    retention: LogRetention
+
+
+class DeleteLog(NamedTuple):
+    pass
+
+
+LogAction = Union[AppendBatch, OpenCursor, AdvanceCursor, MoveConsumer, ForgetCursor, Trim, Retain, DeleteLog]
+
+
+class LogOperation(NamedTuple):
+    log: Text
+    action: LogAction

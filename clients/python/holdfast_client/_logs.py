@@ -1,0 +1,98 @@
+"""The single requests of logs: appends, listings and administration. Producers and readers have their own modules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Optional
+
+from ._calls import Writes
+from ._codec import Text, to_bytes
+from ._core import Core, then
+from ._log_batches import encode_batch
+from ._log_types import (
+    AppendBatch,
+    AtEnd,
+    AtPosition,
+    AtTime,
+    LogAction,
+    LogOperation,
+    LogRetention,
+    LogStart,
+    LogStatus,
+    MoveConsumer,
+    Retain,
+    read_start_of,
+)
+from ._messages import LogList, LogPage, LogRead, LogStatuses, LogWrite, LogWritten
+from ._steps import Flow
+from ._transactions import Add, Advance, Delete, Operation, Put, Require
+from ._types import POSITION_MAX, Keys, range_of
+from .errors import check
+
+
+class LogState:
+    """A log's name, with the client or the session that sends its writes."""
+
+    def __init__(self, core: Core, writes: Writes, name: Text) -> None:
+        self.name = to_bytes(name)
+        self._core = core
+        self._writes = writes
+
+    def append(
+        self, values: Iterable[Text], after: Optional[int], operations: Iterable[Operation], timeout: Optional[float]
+    ) -> Flow[range]:
+        # Iterate before the call starts, because the application's generator must not run inside the client.
+        batch = list_of_messages(values)
+        check(bool(batch), "append_batch needs at least one message")
+        write = self._write(AppendBatch(after, encode_batch(batch)), key_operations(operations), timeout)
+        return then(write, lambda written: range(written.number, written.number + len(batch)))
+
+    def status(self, timeout: Optional[float]) -> Flow[Optional[LogStatus]]:
+        return next(iter((yield from list_logs(self._core, self.name, timeout))), None)
+
+    def retain(self, age: Optional[float], size_bytes: Optional[int], timeout: Optional[float]) -> Flow[None]:
+        # The protocol's 0 means no limit, which is the opposite of what a caller who passes 0 expects.
+        check(age is None or 0.001 <= age < POSITION_MAX // 1000, f"age must be at least 0.001 s, or None for no limit, got {age}")
+        check(size_bytes is None or size_bytes >= 1, f"size_bytes must be at least 1, or None for no limit, got {size_bytes}")
+        return self.apply(Retain(LogRetention(round((age or 0) * 1000), size_bytes or 0)), timeout)
+
+    def move_consumer(self, name: Text, to: LogStart, timeout: Optional[float]) -> Flow[None]:
+        start = read_start_of(to)
+        if isinstance(start, AtTime):
+            read = LogRead(self.name, 0, start, False)
+            page = yield from self._core.call(lambda: read, self._core.until(timeout), LogPage)
+            start = AtPosition(page.start if page.batches else page.next)
+        position = start.position if isinstance(start, AtPosition) else POSITION_MAX if isinstance(start, AtEnd) else 0
+        yield from self.apply(MoveConsumer(name, position), timeout)
+
+    def apply(self, action: LogAction, timeout: Optional[float]) -> Flow[None]:
+        yield from self._write(action, (), timeout)
+
+    def _write(self, action: LogAction, operations: Sequence[Operation], timeout: Optional[float]) -> Flow[LogWritten]:
+        return self._writes.write(lambda origin: LogWrite(origin, operations, [LogOperation(self.name, action)]), timeout, LogWritten)
+
+
+def list_logs(core: Core, names: Keys, timeout: Optional[float]) -> Flow[list[LogStatus]]:
+    logs: list[LogStatus] = []
+    unread = range_of(names)
+    while True:
+        page = yield from core.call(lambda: LogList(unread), core.until(timeout), LogStatuses)  # noqa: B023 (called in this iteration)
+        logs += page.logs
+        if not page.more:
+            return logs
+        unread = unread.after(page.logs[-1].name)
+
+
+def list_of_messages(values: Iterable[Text]) -> list[bytes]:
+    if isinstance(values, (str, bytes, bytearray, memoryview)):
+        raise TypeError(f"expected a list of messages, not one {type(values).__name__}")
+    return list(map(to_bytes, values))
+
+
+def key_operations(operations: Iterable[Operation]) -> list[Operation]:
+    """Checks that the transaction operations may be part of a write of a log."""
+    given = list(operations)
+    for operation in given:
+        problem = f"a write of a log can have Require, Put, Delete, Add and Advance operations, but not {type(operation).__name__}"
+        check(isinstance(operation, (Require, Put, Delete, Add, Advance)), problem)
+    return given

@@ -1,0 +1,184 @@
+"""Producers, readers and consumers against scripted responses, for failures that a real cluster cannot produce on demand."""
+
+from __future__ import annotations
+
+import unittest
+from typing import Any
+
+from script import BROKEN, Script, advance
+
+from holdfast_client import Certainty, Code, Fenced, HoldfastError, OutcomeUnknown, Unavailable
+from holdfast_client import _messages as m
+from holdfast_client._calls import Writes
+from holdfast_client._log_batches import encode_batch
+from holdfast_client._log_readers import ConsumerState, ReaderState
+from holdfast_client._log_types import AtBeginning, LogRetention, LogStatus, StoredBatch
+from holdfast_client._logs import LogState, list_logs
+from holdfast_client._optimistic import OptimisticTxnState
+from holdfast_client._producers import BATCH_BYTES, BATCHES_MAX, WINDOW, ProducerState
+from holdfast_client._records import trim_records
+from holdfast_client._steps import Flow
+from holdfast_client._transactions import DeletedCount
+from holdfast_client._types import Item, KeyRange, RangeItem, record_key
+
+FENCED = m.Error(Code.FENCED, Certainty.NOT_DONE, "fenced")
+
+
+def written(number: int, revision: int = 7) -> m.LogWritten:
+    return m.LogWritten(revision, number, 1 << 20)
+
+
+def page(position: int, *values: bytes, more: bool = False) -> m.LogPage:
+    batches = [StoredBatch(position + len(values) - 1, 0, encode_batch(values))] if values else []
+    return m.LogPage(3, position, position + len(values), more, batches)
+
+
+class Scripted(unittest.TestCase):
+    def setUp(self) -> None:
+        self.script = Script()
+        self.script.runs_background = True
+        self.core = self.script.core
+
+
+class Producers(Scripted):
+    def open(self, name: Any = None) -> ProducerState:
+        producer = self.script.play(ProducerState.open(self.core, b"log", name, (), None), [written(0)])
+        self.script.sent.clear()
+        return producer
+
+    def advances(self) -> list[Any]:
+        """The epoch, sequence and progress of each batch that was sent."""
+        return [write.log_operations[0].action[2:] for write in self.script.messages() if len(write.log_operations) == 2]
+
+    def start_workers(self) -> list[Flow[None]]:
+        """Runs each worker until it has sent its batch."""
+        workers = []
+        while self.core.spawned:
+            workers.append(self.core.spawned.pop())
+            advance(workers[-1])
+        return workers
+
+    def test_lost_reply_is_followed_by_the_same_batch(self) -> None:
+        producer = self.open()
+        self.script.play(producer.send(b"a", None), [])
+        receipt = self.script.play(producer.send(b"b", None), [])
+        self.assertEqual(self.script.play(producer.wait(*receipt, None), [BROKEN, written(20)]), 21)
+        self.assertEqual(self.advances(), [(7, 0, 2), (7, 0, 2)])
+
+    def test_expired_unnamed_cursor_is_replaced(self) -> None:
+        producer = self.open()
+        self.script.play(producer.send(b"a", None), [])
+        self.script.play(producer.flush(None), [written(20)])
+        receipt = self.script.play(producer.send(b"b", None), [])
+        self.assertEqual(self.script.play(producer.wait(*receipt, None), [FENCED, written(0, 9), written(30)]), 30)
+        self.assertEqual(self.advances(), [(7, 0, 1), (7, 1, 2), (9, 0, 1)])
+
+    def test_batch_that_is_fenced_after_a_lost_reply_is_in_doubt_and_not_resent(self) -> None:
+        producer = self.open()
+        self.script.play(producer.send(b"a", None), [])
+        self.assertRaises(OutcomeUnknown, self.script.play, producer.flush(None), [BROKEN, FENCED])
+        self.assertRaises(OutcomeUnknown, self.script.play, producer.send(b"b", None), [])
+
+    def test_failed_condition_after_a_lost_reply_is_in_doubt(self) -> None:
+        producer = self.open("shop")
+        self.script.play(producer.send(b"a", None), [])
+        not_holder = m.Error(Code.NOT_HOLDER, Certainty.NOT_DONE, "not held")
+        self.assertRaises(OutcomeUnknown, self.script.play, producer.flush(None), [BROKEN, not_holder])
+
+    def test_window_counts_from_the_oldest_unanswered_batch(self) -> None:
+        producer = self.open("shop")
+        receipts = [self.script.play(producer.send(bytes(BATCH_BYTES), None), []) for _ in range(BATCHES_MAX)]
+        self.core.queues.writes._window_bytes = 1 << 30
+        oldest, *later = self.start_workers()
+        self.assertEqual(len(later), WINDOW - 1)
+        self.core._discovered_from = "a:1"
+        for worker in later:
+            self.assertRaises(StopIteration, worker.send, written(50))
+        self.assertEqual(self.start_workers(), [])
+        self.assertRaises(OutcomeUnknown, self.script.play, producer.wait(*receipts[1], 1), [])
+        self.assertRaises(Unavailable, self.script.play, producer.send(b"a", 1), [])
+
+        self.assertRaises(StopIteration, oldest.send, FENCED)
+        for receipt in receipts:
+            self.assertRaises(Fenced, self.script.play, producer.wait(*receipt, None), [])
+
+    def test_flush_sends_the_batches_itself_if_no_thread_can_start(self) -> None:
+        producer = self.open()
+        self.script.runs_background = self.core.can_spawn = False
+        receipt = self.script.play(producer.send(b"a", None), [])
+        self.assertEqual(self.script.play(producer.wait(*receipt, 5), [written(20)]), 20)
+
+    def test_closing_the_client_fails_the_queued_messages(self) -> None:
+        producer = self.open()
+        self.script.play(producer.send(b"a", None), [])
+        self.start_workers()
+        self.core.closed = True
+        self.assertRaisesRegex(OutcomeUnknown, "closed before the producer was flushed", self.script.play, producer.flush(None), [])
+
+
+class Readers(Scripted):
+    def setUp(self) -> None:
+        super().setUp()
+        self.reader = ReaderState(self.core, b"log", AtBeginning(), 1000, 1000, None)
+
+    def values(self, flow: Flow[Any], responses: list[Any]) -> list[bytes]:
+        return [message.value for message in self.script.play(flow, responses)]
+
+    def test_reader_prefetches_a_backlog_and_waits_only_at_the_end(self) -> None:
+        self.assertEqual(self.values(self.reader.next(None), [page(5, b"a", more=True)]), [b"a"])
+        self.script.play(self.core.spawned.pop(), [page(9, b"b")])
+        self.assertEqual(self.values(self.reader.next(None), []), [b"b"])
+        self.assertEqual(self.values(self.reader.next(None), [page(10), BROKEN, page(12, b"c")]), [b"c"])
+        reads = [(0, (), False), (3, (6,), False), (3, (10,), True), (3, (10,), True), (3, (10,), False)]
+        self.assertEqual([read[1:] for read in self.script.messages()], reads)
+
+    def test_try_next_does_not_trust_an_earlier_request(self) -> None:
+        self.script.play(self.reader.next(None), [page(5, b"a", more=True)])
+        self.assertEqual(self.values(self.reader.try_next(), [page(6), page(6, b"b")]), [b"b"])
+
+    def test_late_long_poll_repeats_no_message(self) -> None:
+        self.assertEqual(self.values(self.reader.next(0), [page(5)]), [])
+        poll = self.core.spawned.pop()
+        self.assertEqual(self.values(self.reader.try_next(), [page(5, b"a")]), [b"a"])
+        self.script.play(poll, [page(5, b"a")])
+        self.assertEqual(self.values(self.reader.try_next(), [page(6)]), [])
+
+    def test_invalid_batch_is_reported_and_never_skipped(self) -> None:
+        batches = [*page(5, b"a").batches, StoredBatch(6, 0, b"\x02")]
+        self.assertEqual(self.values(self.reader.next(None), [m.LogPage(3, 5, 7, False, batches)]), [b"a"])
+        for _ in range(2):
+            self.assertRaisesRegex(HoldfastError, "invalid batch at position 6", self.script.play, self.reader.next(None), [])
+        self.assertEqual(self.reader.position, 6)
+
+    def test_commit_is_resent_after_a_lost_reply(self) -> None:
+        consumer = ConsumerState(self.core, b"log", b"billing", written(5), 1000, 1000, None)
+        self.script.play(consumer.commit((), {}, None), [BROKEN, written(0)])
+        self.script.play(consumer.commit((), {}, None), [written(0)])
+        self.assertEqual([write.log_operations[0].action.sequence for write in self.script.messages()], [0, 0, 1])
+
+
+class Requests(Scripted):
+    def test_append_is_resent_only_in_a_session(self) -> None:
+        plain = LogState(self.core, Writes(self.core), "log")
+        self.assertRaises(OutcomeUnknown, self.script.play, plain.append(["a"], None, (), None), [BROKEN])
+        self.script.runs_background = False
+        in_session = LogState(self.core, self.script.open_session(), "log")
+        self.assertEqual(self.script.play(in_session.append(["a"], None, (), None), [BROKEN, written(4)]), range(4, 5))
+
+    def test_listing_continues_after_the_last_name(self) -> None:
+        first, second = (LogStatus(name, 0, 0, 0, 0, LogRetention(), False, 0, ()) for name in (b"a", b"b"))
+        logs = self.script.play(list_logs(self.core, KeyRange.all(), None), [m.LogStatuses(True, [first]), m.LogStatuses(False, [second])])
+        self.assertEqual((logs, self.script.messages()[1].names.start), ([first, second], b"a\0"))
+
+    def test_draft_with_a_record_is_not_resent_after_a_lost_reply(self) -> None:
+        draft = OptimisticTxnState(self.core, Writes(self.core), None)
+        draft.append("log/", "a", 0)
+        self.assertRaises(OutcomeUnknown, self.script.play, draft.commit(), [BROKEN])
+        self.assertRaisesRegex(OutcomeUnknown, "twice", self.script.play, draft.commit(), [])
+
+    def test_trim_records_splits_a_transaction_that_is_too_large(self) -> None:
+        items = [RangeItem(record_key("log/", position), Item(1, 1, 1, 0, b"")) for position in (1, 2, 3)]
+        deleted, too_large = m.TransactionDone(9, [DeletedCount(1)]), m.Error(Code.TOO_LARGE, Certainty.NOT_DONE, "too large")
+        responses = [m.RangePage(8, True, items[:2]), too_large, deleted, deleted, m.RangePage(9, False, items[2:]), deleted]
+        self.assertEqual(self.script.play(trim_records(self.core, Writes(self.core), "log/", 4, None), responses), 3)
+        self.assertEqual(self.script.messages()[4].keys.start, items[1].key + b"\0")
