@@ -19,6 +19,7 @@
 //! - [`overload`]: greedy, slow and quiet clients of small nodes, in the `overload` profile;
 //! - [`quotas`]: writes under quotas, in the `quota` profile;
 //! - [`capacity`]: cycles that fill and drain the disks or the memory, in the `capacity` profile;
+//! - [`logs`]: a pipeline of producer, consumer and second log, in the `logs` profile;
 //! - [`sites`]: the staleness bound and leader priorities, in the `sites` profile;
 //! - [`degraded`]: lasting faults and bounds on the service during them;
 //! - [`old_terms`], [`elections`]: messages from earlier terms, and the check of election quorums;
@@ -61,6 +62,7 @@ pub mod links;
 pub mod local_watches;
 pub mod lock_grants;
 pub mod lock_holders;
+pub mod logs;
 pub mod members;
 pub mod monotonic_checker;
 pub mod mutant;

@@ -154,6 +154,16 @@ fn bugs_of_overload_control_and_of_the_etcd_front_end_are_caught() {
 }
 
 #[test]
+fn repeated_batches_zombie_writers_and_unreported_trims_are_caught() {
+    for mutant in ["LogBatchRepeated", "LogEpochIgnored", "LogTrimUnreported"] {
+        let Catch { profile, seeds, .. } =
+            *tests::sim::catches::of(mutant).expect("the mutant is listed");
+        let found = failure(profile, (1, seeds), Some(mutant)).unwrap_or_default();
+        assert!(found.contains("pipeline: "), "{mutant}: {found}");
+    }
+}
+
+#[test]
 fn every_listed_mutant_exists_and_is_listed_once() {
     let mut names: Vec<&str> = ALL.iter().map(|catch| catch.mutant).collect();
     assert!(names.iter().all(|name| tests::sim::Mutant::by_name(name).is_some()), "{names:?}");

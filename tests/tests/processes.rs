@@ -24,6 +24,7 @@ mod forwarding;
 mod late_writes;
 mod limits;
 mod locks;
+mod logs;
 mod member_changes;
 mod membership;
 mod recipes;

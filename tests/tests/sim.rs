@@ -173,6 +173,27 @@ fn every_limit_is_reached_and_falls_only_on_the_greedy_clients() {
 }
 
 #[test]
+fn pipeline_of_logs_delivers_each_message_once_and_in_order_or_reports_it_missed() {
+    let summary = run_seeds(Profile::Logs, 4);
+    for (kind, outcome) in [
+        ("log-open", "resumed"),
+        ("log-append", "resent"),
+        ("log-append", "fenced"),
+        ("log-commit", "resent"),
+        ("log-commit", "fenced"),
+        ("log-wait", "delivered"),
+        ("log-read", "missed"),
+        ("log-trim", "applied"),
+        ("log-retain", "applied"),
+        ("log-merged-batch", "source"),
+        ("log-merged-batch", "copy"),
+        ("log-merged-batch", "trimmed"),
+    ] {
+        assert!(summary.requests(kind, outcome) > 0, "no {kind} {outcome}: {summary}");
+    }
+}
+
+#[test]
 fn trace_is_determined_by_the_seed() {
     let trace = |seed| run_seed(Profile::Overload, seed).trace_hash;
     let first = trace(100);

@@ -41,8 +41,9 @@ struct Args {
     /// outsider (clients without permissions, with crashes and lost disks), sites (partitions
     /// and crashes across three sites, with bounded stale reads), quota (chaos with writers at
     /// their quotas), overload (chaos on small nodes, with greedy and slow clients), capacity
-    /// (ten cycles that fill and drain the disks or the memory), or logins (access, with lock
-    /// holders whose passwords change).
+    /// (ten cycles that fill and drain the disks or the memory), logins (access, with lock
+    /// holders whose passwords change), or logs (chaos, with a pipeline of producer, consumer and
+    /// second log).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

@@ -510,8 +510,8 @@ fn new_core(plan: &Plan, pin: Option<NodePin>, random: &mut Random) -> Core {
     let endpoints = endpoints.get(..known).expect("the count is within bounds");
     let (mut hello, seed) = (Hello::new("sim"), random.number());
     // One client process in five uses the last protocol version that has no watch streams, so its
-    // watches use long polls.
-    if seed.is_multiple_of(5) {
+    // watches use long polls. That version has no logs either.
+    if seed.is_multiple_of(5) && !plan.has_logs {
         hello.version_max = StreamRequest::SINCE - 1;
     }
     Core::new(hello, endpoints, seed).expect("the endpoints are valid")

@@ -79,6 +79,8 @@ pub enum Event {
     Degraded,
     /// The driver of the `capacity` profile takes its next step.
     Capacity,
+    /// The clients of the `logs` profile act.
+    Logs,
     /// The next fault is injected.
     Fault,
     /// A paused process resumes.

@@ -9,6 +9,7 @@ use raft::{NodeId, RoleKind};
 use super::context::{Context, Event};
 use super::corruption::Corrupter;
 use super::links::host_of;
+use super::logs;
 use super::network::{Host, Port, Power};
 use super::node::Node;
 use super::profile::{Cut, Down, Fault, FaultAction, Machine, Plan};
@@ -184,8 +185,9 @@ impl Nemesis {
             Cut::Pair => both_ways(one, other).to_vec(),
             Cut::Clients => {
                 // The range includes one extra client host for the simulated operator, if there is
-                // one.
-                let clients = (0..=self.plan.clients).map(Host::Client);
+                // one, or the hosts of the pipeline of logs.
+                let extra = if self.plan.has_logs { logs::PROCESSES } else { 1 };
+                let clients = (0..self.plan.clients + extra).map(Host::Client);
                 clients.flat_map(|client| both_ways(client, one)).collect()
             }
             Cut::Reset => return self.reset(ctx),

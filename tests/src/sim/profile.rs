@@ -83,11 +83,13 @@ pub enum Profile {
     /// Like `Access`, with [lock holders](super::lock_holders) whose passwords change during their
     /// sessions.
     Logins,
+    /// The faults of `Chaos`, with a [pipeline](super::logs) of logs whose clients crash too.
+    Logs,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 22] = [
+    pub const ALL: [(&'static str, Profile); 23] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -110,6 +112,7 @@ impl Profile {
         ("overload", Profile::Overload),
         ("capacity", Profile::Capacity),
         ("logins", Profile::Logins),
+        ("logs", Profile::Logs),
     ];
 
     /// Looks up a profile by name.
@@ -141,6 +144,7 @@ impl Profile {
             | Profile::State
             | Profile::Access
             | Profile::Logins
+            | Profile::Logs
             | Profile::Import
             | Profile::Quota
             | Profile::Overload
@@ -382,6 +386,8 @@ pub struct Plan {
     pub has_quotas: bool,
     /// Whether the nodes have small limits, and run the [overload workload](super::overload).
     pub has_overload: bool,
+    /// Whether further clients run the [pipeline of logs](super::logs).
+    pub has_logs: bool,
     /// The bound on the staleness of reads, in microseconds, if the run has one.
     pub stale_reads_us_max: Option<u64>,
 }
@@ -397,6 +403,9 @@ impl Plan {
         }
         if profile == Profile::Logins {
             return Plan::new(Profile::Access, seed).with_lock_holders();
+        }
+        if profile == Profile::Logs {
+            return Plan::new(Profile::Chaos, seed).with_logs();
         }
         if profile == Profile::Quota {
             return Plan { has_quotas: true, ..Plan::new(Profile::Chaos, seed) };
@@ -474,6 +483,7 @@ impl Plan {
             has_import: false,
             has_quotas: false,
             has_overload: false,
+            has_logs: false,
             stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
             has_replay_workload: seed % 7 >= 5,
@@ -521,6 +531,13 @@ impl Plan {
             requests,
             ..self
         }
+    }
+
+    /// Adds the [pipeline of logs](super::logs). It sends several times as many requests as the
+    /// other clients, so the run is short.
+    fn with_logs(self) -> Plan {
+        let (duration_us, requests) = (self.duration_us / 3, self.requests / 3);
+        Plan { has_logs: true, duration_us, requests, ..self }
     }
 
     /// Adds automatic membership changes. No client is pinned to one node, which might be wiped.
@@ -749,6 +766,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::State
         | Profile::Access
         | Profile::Logins
+        | Profile::Logs
         | Profile::Import
         | Profile::Heal
         | Profile::Terms
@@ -896,7 +914,7 @@ impl Plan {
         if self.scenario.is_some() || self.capacity.is_some() {
             // These runs have their own bounds on progress.
             MinimumActivity { ops: 0, faults: 0 }
-        } else if self.has_outsiders || self.has_overload {
+        } else if self.has_outsiders || self.has_overload || self.has_logs {
             MinimumActivity { ops: 300, faults: 3 }
         } else {
             MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }

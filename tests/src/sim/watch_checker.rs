@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{ChangePosition, Event, Item, Watch};
-use state::{ItemRef, RESERVED_KEYS, RevisionError, State};
+use state::{ItemRef, LOG_KEYS, RESERVED_KEYS, RevisionError, State};
 
 use super::values::expand;
 
@@ -70,7 +70,10 @@ impl Change {
     /// Returns this change in the form in which `watch` must report it. `None` if the watch filters
     /// it out.
     fn wanted_by(&self, watch: &Watch) -> Option<Change> {
-        let is_visible = *self.key < *RESERVED_KEYS && watch.range.contains(&self.key);
+        // Only a watch that ends exactly at the reserved keys includes the keys of logs.
+        let has_logs = watch.range.end.as_deref() == Some(RESERVED_KEYS);
+        let end = if has_logs { RESERVED_KEYS } else { LOG_KEYS };
+        let is_visible = *self.key < *end && watch.range.contains(&self.key);
         let is_wanted = is_visible && watch.kind.includes(self.after.is_some());
         let shown = |held: KeyVersion| if watch.keys_only { held.without_value() } else { held };
         is_wanted.then(|| Change {

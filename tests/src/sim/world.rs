@@ -17,6 +17,7 @@ use super::degraded::Degraded;
 use super::fault_budget::{Guarantee, StartAction};
 use super::healing::Healing;
 use super::links::host_of;
+use super::logs::Pipeline;
 use super::mutant::Mutant;
 use super::nemesis::Nemesis;
 use super::network::{Host, NetEvent, NetFaults, NetOutput, Network, Power};
@@ -114,6 +115,8 @@ struct World {
     /// The cycles of the `capacity` profile, while they last. Their client is the last element of
     /// `clients`.
     capacity: Option<Capacity>,
+    /// The workload of the `logs` profile. Its clients are the last elements of `clients`.
+    pipeline: Option<Pipeline>,
     nemesis: Nemesis,
     random: Random,
     recorder: Recorder,
@@ -203,6 +206,12 @@ impl World {
             ctx.schedule.at(0, Event::Capacity);
             Capacity::new(capacity_plan, random.split())
         });
+        let pipeline = plan.has_logs.then(|| {
+            let (pipeline, own_clients) = Pipeline::new(&plan, random.split());
+            clients.extend(own_clients);
+            ctx.schedule.at(0, Event::Logs);
+            pipeline
+        });
         ctx.old_terms = (plan.profile == Profile::Terms).then(|| OldTerms::new(random.split()));
         let is_script = script.is_some();
         let mut nemesis = Nemesis::new(&plan, random.split(), script);
@@ -231,6 +240,7 @@ impl World {
             access,
             degraded,
             capacity,
+            pipeline,
             nemesis,
             random,
             recorder: Recorder::default(),
@@ -304,6 +314,10 @@ impl World {
             }
             Event::Capacity => {
                 self.run_capacity();
+                Ok(())
+            }
+            Event::Logs => {
+                self.run_pipeline();
                 Ok(())
             }
             Event::Fault => {
@@ -694,6 +708,7 @@ impl World {
 
     fn are_clients_done(&self) -> bool {
         self.clients.iter().all(|client| client.is_done(&self.ctx.watch_checker))
+            && self.pipeline.as_ref().is_none_or(Pipeline::is_done)
     }
 
     /// Whether the run still has too few successful requests or injected faults to be meaningful.
@@ -720,6 +735,9 @@ impl World {
                 }
                 let auditor = self.clients.first_mut().expect("there is a client");
                 auditor.set_phase(ClientPhase::Auditing, &mut self.ctx);
+                if let Some(pipeline) = &mut self.pipeline {
+                    pipeline.audit();
+                }
                 Phase::Audit
             }
             Phase::Audit => {

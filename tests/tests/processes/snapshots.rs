@@ -8,7 +8,7 @@ use super::{STABLE, check_history, nodes, run};
 
 /// Flags for 1 MiB log files and a checkpoint every 2 MiB. The log is then recycled quickly, so an
 /// absent follower soon needs a snapshot.
-const SMALL: [&str; 6] =
+pub(super) const SMALL: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB", "--checkpoint-interval-bytes", "2MiB"];
 
 #[test]

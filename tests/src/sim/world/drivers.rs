@@ -4,7 +4,7 @@ use raft::NodeId;
 
 use super::{PHASE_TIMEOUT_US, World};
 use crate::sim::context::Event;
-use crate::sim::{capacity, degraded};
+use crate::sim::{capacity, degraded, logs};
 
 /// Interval at which the clients of the credential rotation workload act, in microseconds.
 const ACCESS_US: u64 = 5_000;
@@ -46,6 +46,12 @@ impl World {
                 self.change_machine(action);
             }
         }
+    }
+
+    pub(super) fn run_pipeline(&mut self) {
+        let Some(pipeline) = &mut self.pipeline else { return };
+        pipeline.tick(&mut self.clients[self.plan.clients..], &mut self.ctx);
+        self.ctx.schedule.after(logs::TICK_US, Event::Logs);
     }
 
     /// Ends all processes, and restarts one of them long before the others. That node replays its

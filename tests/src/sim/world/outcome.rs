@@ -6,6 +6,7 @@ use super::World;
 use crate::sim::client::Client;
 use crate::sim::fault_budget::Guarantee;
 use crate::sim::healing::Healing;
+use crate::sim::logs::Pipeline;
 use crate::sim::operator::Operator;
 use crate::sim::{access, disk_reader};
 
@@ -58,6 +59,7 @@ impl World {
         let mut text: Vec<String> = self.clients.iter().flat_map(outstanding).collect();
         text.extend(self.operator.as_ref().map(Operator::state));
         text.extend(self.healing.as_ref().map(Healing::state));
+        text.extend(self.pipeline.as_ref().map(Pipeline::describe));
         text.push(format!("members: {:?}", self.ctx.oracle.members().committed()));
         for (at, node) in self.nodes.iter().enumerate() {
             let requests = node.requests();
