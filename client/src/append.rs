@@ -22,6 +22,10 @@ use crate::transaction::TransactionReply;
 use crate::watch::Watcher;
 use crate::{Error, Result};
 
+/// The limits of one transaction of [`Client::trim_records`]: its records, and their keys' bytes.
+const TRIM_RECORDS_MAX: usize = 1_000;
+const TRIM_KEY_BYTES_MAX: usize = 64 << 10;
+
 /// A value that was appended to a prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -109,6 +113,34 @@ impl Client {
         let (client, prefix) = (self.clone(), prefix.into());
         let source = Source::Stored { start: record_key(&prefix, first), pending: None };
         Records { client, prefix, next: first, source }
+    }
+
+    /// Deletes the records of `prefix` below position `before`, and returns their number.
+    ///
+    /// Unlike a range delete, it deletes no other key, so trimming `account-1` leaves the records of
+    /// `account-10`. It runs several transactions, oldest records first. After an error, call it
+    /// again.
+    pub async fn trim_records(&self, prefix: impl Into<Bytes>, before: u64) -> Result<u64> {
+        let prefix = prefix.into();
+        let mut range = KeyRange::between(record_key(&prefix, 0), record_key(&prefix, before));
+        let chunk_records = (TRIM_KEY_BYTES_MAX / range.start.len()).clamp(1, TRIM_RECORDS_MAX);
+        let (mut deleted, mut more) = (0, before > 0);
+        while more {
+            let page = self.range_keys(range.clone(), 0).await?;
+            let Some(last) = page.items.last() else { break };
+            (range, more) = (range.after(&last.key), page.more);
+            let mut keys: Vec<Bytes> = page.items.into_iter().map(|item| item.key).collect();
+            keys.retain(|key| record_position(&prefix, key).is_some());
+            for chunk in keys.chunks(chunk_records) {
+                let deletes: Vec<_> = chunk.iter().cloned().map(Operation::delete).collect();
+                for result in self.transaction(deletes).await?.results {
+                    if let OperationResult::Deleted(count) = result {
+                        deleted += count;
+                    }
+                }
+            }
+        }
+        Ok(deleted)
     }
 }
 

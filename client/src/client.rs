@@ -14,17 +14,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use protocol::{
     Certainty, Consistency, ErrorCode, Expect, Hello, Item, KeyRange, LockHolder, LockStatus,
-    MemberChange, Members, NodeStatus, Origin, RangeItem, Request, Response,
+    LogRequest, MemberChange, Members, NodeStatus, Origin, RangeItem, Request, Response,
 };
 
 use crate::clock::{Clock, within};
-use crate::core::{Core, SessionKey, Target, reads_state};
+use crate::core::{Core, SessionKey, Target, reads_state, stand_in};
 use crate::driver::Driver;
 use crate::login::ReloadableLogin;
 use crate::options::{ClientOptions, ReadFrom};
 use crate::shared::{Reply, Shared, Submission, Timeout, Treatment, closed};
 use crate::tls::Tls;
 use crate::{Error, Result};
+
+/// How long a node may hold a read that waits for the messages of a log, with a margin.
+const LONG_POLL_MAX: Duration = Duration::from_secs(31);
 
 /// A client for one cluster. Clones share connections, which close when the last clone and the last
 /// [`Session`] are dropped.
@@ -231,6 +234,11 @@ impl Client {
         Client { session: Some(session), ..self.clone() }
     }
 
+    /// Returns a clone of this client that sends its writes outside any session.
+    pub(crate) fn without_session(&self) -> Client {
+        Client { session: None, ..self.clone() }
+    }
+
     /// Returns a clone of this client that uses a fixed timeout for its calls.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
@@ -411,7 +419,8 @@ impl Client {
     }
 
     /// Waits until all in-flight requests have completed. This includes the background cleanup of
-    /// dropped lock guards, sessions and lock acquisitions. Call it before the process exits.
+    /// dropped lock guards, sessions and lock acquisitions, and the messages of dropped producers.
+    /// Call it before the process exits.
     ///
     /// Fails with [`Error::Timeout`] if requests are still in flight after the client's timeout.
     pub async fn settle(&self) -> Result<()> {
@@ -460,16 +469,18 @@ impl Client {
         })
     }
 
-    /// Runs independent calls, with the writes in this client's session if it has one.
+    /// Runs independent calls, with the writes in this client's session if it has one. `appends`
+    /// has the ascending indexes of the transactions that append records.
     pub(crate) async fn call_all(
         &self,
         requests: Vec<Request>,
+        appends: Vec<usize>,
     ) -> impl Iterator<Item = Result<Response>> + use<> {
         let (shared, session) = match &self.handle.reader {
             Some(reader) if requests.iter().all(reads_state) => (reader, None),
             _ => (self.shared(), self.session),
         };
-        shared.call_all(requests, session, self.timeout).await
+        shared.call_all(requests, appends, session, self.timeout).await
     }
 
     /// Returns a read that does not borrow this client.
@@ -493,6 +504,21 @@ impl Client {
         let (session, timeout, treatment) = (self.session, self.timeout, Treatment::Append);
         let target = Target::Leader;
         self.shared().call(Submission { request, session, target, timeout, treatment })
+    }
+
+    /// Sends a request for a log. A write is sent in this client's session if it has one.
+    pub(crate) fn call_log(&self, log: LogRequest) -> Reply<'_> {
+        let (shared, session) = if matches!(log, LogRequest::Write(_)) {
+            (self.shared(), self.session)
+        } else {
+            (self.reader(), None)
+        };
+        let mut timeout = self.timeout;
+        if matches!(&log, LogRequest::Read(read) if read.wait) {
+            timeout.duration = timeout.duration.saturating_add(LONG_POLL_MAX);
+        }
+        let (request, treatment) = (stand_in(&log), Treatment::Log(Box::new(log)));
+        shared.call(Submission { request, session, target: Target::Leader, timeout, treatment })
     }
 }
 

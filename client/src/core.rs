@@ -9,7 +9,8 @@
 //! - Every call gets exactly one result, unless it is abandoned.
 //! - A write is retried only with the same (session, sequence), or after a response that reports it
 //!   as not done. A write without a session whose response is lost has an *unknown* outcome
-//!   (pitfall P45 in `docs/internals/pitfalls.md`).
+//!   (pitfall P45 in `docs/internals/pitfalls.md`). The exception is an
+//!   [idempotent](protocol::LogWrite::is_idempotent) write of a log.
 //! - Once an attempt may have been applied, "not done" from a later attempt leaves the outcome
 //!   *unknown*, unless that response comes from the replicated log.
 //! - A session's TTL is measured from the time its last acknowledged renewal was sent. After the
@@ -38,6 +39,7 @@ mod leader;
 mod leader_probe;
 mod link_estimate;
 mod login_grace;
+mod logs;
 mod orphans;
 mod pending;
 mod queue;
@@ -53,7 +55,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use protocol::{Hello, IfNotLeader, Login, Request, Response};
+use protocol::{Hello, IfNotLeader, LogRequest, Login, Request, Response};
 
 use self::backoff::Jitter;
 pub(crate) use self::backoff::LEADER_SEARCH_US_MAX;
@@ -68,6 +70,8 @@ pub(crate) use self::id_map::IdMap;
 use self::last_errors::LastErrors;
 use self::latency::Latency;
 pub(crate) use self::login_grace::LoginGrace;
+pub use self::logs::log_response;
+pub(crate) use self::logs::stand_in;
 use self::queue::SendQueue;
 pub(crate) use self::replies::{is_permanent, rejects_client};
 use self::session::Session;
@@ -207,6 +211,8 @@ struct Pending {
     request: Request,
     /// Whether `request` is a transaction that is sent as an [`Append`](protocol::Append).
     is_append: bool,
+    /// The request for a log that is sent in place of `request`, which is then its [`stand_in`].
+    log: Option<Box<LogRequest>>,
     role: Role,
     class: Class,
     /// The call's session, if any. The second element is the call's sequence number in that
@@ -303,7 +309,7 @@ pub struct Core {
     /// idle sessions on every call.
     session_timers: BTreeSet<(Micros, SessionKey)>,
     watches: Watches,
-    /// The number of calls in `pending` that belong to a watch.
+    /// The number of calls in `pending` that belong to a watch, or wait for the messages of a log.
     watch_calls: usize,
     /// No request is sent to the leader before this time. Set when no leader was found.
     leader_retry_at: Micros,
@@ -437,7 +443,8 @@ impl Core {
         self.send_waiting(now);
     }
 
-    /// Returns the number of incomplete calls, including abandoned ones. Open watches do not count.
+    /// Returns the number of incomplete calls, including abandoned ones. Open watches and reads
+    /// that wait for the messages of a log do not count.
     pub fn pending_calls(&self) -> usize {
         self.pending.len() - self.watch_calls
     }

@@ -1,8 +1,8 @@
 //! The async Rust client for holdfast, a distributed, strongly consistent key-value store.
 //!
 //! The client discovers the leader, pipelines requests, retries them when that is safe, and keeps
-//! sessions alive. It supports transactions, watches, appends, keys with a TTL, distributed locks and leader
-//! election, and runs on tokio.
+//! sessions alive. It supports transactions, watches, [logs](Log), keys with a TTL, distributed
+//! locks and leader election, and runs on tokio.
 //!
 //! # Quick start
 //!
@@ -71,6 +71,7 @@ mod error;
 #[cfg(feature = "simulated")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod log;
 mod login;
 mod mutant;
 mod options;
@@ -96,6 +97,9 @@ pub use client::{
 pub use connection::{Connection, Reply};
 pub use election::{Leader, Leadership, Observer};
 pub use error::Error;
+pub use log::{
+    AppendOptions, Commit, Consumer, Log, LogReader, Message, Producer, ProducerOptions, Receipt,
+};
 #[doc(hidden)]
 pub use login::SECRET_BYTES_MAX;
 pub use login::{secret_in, secret_of, token_of};
@@ -106,11 +110,12 @@ pub use pipeline::{GetManyReply, Pipeline, PipelineReply};
 /// The wire protocol types, as sent and received on a [`Connection`].
 pub use protocol;
 pub use protocol::{
-    Certainty, ChangePosition, ClientLoad, Condition, Consistency, ConsumerOffset, ErrorCode,
-    Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime, LockClaimant,
-    LockMode, LockStatus, Login, MemberChange, MemberRole, MemberStatus, Members, NodeStatus,
-    Operation, OperationResult, Order, Property, Quota, QuotaScope, QuotaStatus, RangeItem,
-    Relation, Scan, Wait, Watch, record_key, record_position,
+    Certainty, ChangePosition, ClientLoad, Condition, Consistency, ConsumerOffset, ConsumerStatus,
+    ErrorCode, Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime,
+    LockClaimant, LockMode, LockStatus, LogRetention, LogStart, LogStatus, Login, MemberChange,
+    MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Property,
+    Quota, QuotaScope, QuotaStatus, RangeItem, Relation, Scan, Wait, Watch, record_key,
+    record_position,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;

@@ -189,6 +189,11 @@ impl Shared {
         closed.ok();
     }
 
+    /// Runs a task in the client's runtime. If that has shut down, the task is dropped.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(task);
+    }
+
     /// Runs a cleanup that needs several calls, such as the resignation of a dropped `Leadership`.
     pub(crate) fn spawn_cleanup(
         self: &Arc<Shared>,

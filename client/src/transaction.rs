@@ -244,6 +244,8 @@ struct Attempt {
     read_set: Vec<Condition>,
     /// The buffered writes. A value of `None` deletes the key.
     write_set: BTreeMap<Bytes, Option<Bytes>>,
+    /// The buffered appends of records, in order.
+    appends: Vec<Operation>,
     /// Whether a failed read has discarded this attempt's earlier reads or writes. If so, the
     /// attempt must not commit.
     is_incomplete: bool,
@@ -313,6 +315,12 @@ impl OptimisticTxn {
         self.attempt.write_set.insert(key.into(), None);
     }
 
+    /// Buffers an append of a record until the commit. See [`Client::append`]. The transaction's
+    /// reads do not see the record, because only the commit assigns its position.
+    pub fn append(&mut self, prefix: impl Into<Bytes>, value: impl Into<Bytes>) {
+        self.attempt.appends.push(Operation::put_sequential(Lifetime::Endless, prefix, value));
+    }
+
     /// Like [`OptimisticTxn::commit`], but with a result that the compiler warns about if it is
     /// ignored.
     pub async fn try_commit(&mut self) -> Result<CommitOutcome> {
@@ -341,7 +349,7 @@ impl OptimisticTxn {
         if attempt.is_incomplete {
             return Ok(false);
         }
-        let may_be_stored = attempt.may_be_stored && attempt.write_set.is_empty();
+        let may_be_stored = attempt.may_be_stored && !attempt.has_writes();
         let operations = attempt.into_operations();
         if operations.is_empty() {
             // A read-only transaction needs no commit, because all of its reads saw one revision.
@@ -351,7 +359,12 @@ impl OptimisticTxn {
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
         let sent = Instant::now();
-        let is_stored = match self.client.transaction(operations).await {
+        let result = if matches!(operations.last(), Some(Operation::PutSequential { .. })) {
+            self.client.append_transaction(operations).await
+        } else {
+            self.client.transaction(operations).await
+        };
+        let is_stored = match result {
             Ok(_) => true,
             Err(error) if may_be_stored && error.code() == ErrorCode::ConditionFailed => {
                 let message = "the commit conflicts, possibly with its own earlier attempt, whose outcome is unknown";
@@ -394,12 +407,12 @@ impl OptimisticTxn {
         self.began.get_or_insert_with(Instant::now);
         let attempt = Attempt { failed_commit: Vec::new(), ..mem::take(&mut self.attempt) };
         let revision = attempt.revision;
-        let kept = if attempt.write_set.is_empty() {
-            self.attempt = attempt;
-            None
-        } else {
+        let kept = if attempt.has_writes() {
             self.attempt.is_incomplete = true;
             Some(attempt)
+        } else {
+            self.attempt = attempt;
+            None
         };
         let result = read(self.client.clone(), revision).await;
         match (&result, kept) {
@@ -418,23 +431,28 @@ impl fmt::Debug for OptimisticTxn {
         (f.debug_struct("OptimisticTxn"))
             .field("revision", &self.attempt.revision)
             .field("reads", &self.attempt.read_set.len())
-            .field("writes", &self.attempt.write_set.len())
+            .field("writes", &(self.attempt.write_set.len() + self.attempt.appends.len()))
             .finish_non_exhaustive()
     }
 }
 
 impl Attempt {
+    fn has_writes(&self) -> bool {
+        !self.write_set.is_empty() || !self.appends.is_empty()
+    }
+
     /// Returns the operations that commit this attempt. The list is empty if there is nothing to
-    /// write.
+    /// write. The appends come last.
     fn into_operations(self) -> Vec<Operation> {
-        if self.write_set.is_empty() {
+        if !self.has_writes() {
             return self.failed_commit;
         }
         let write_set = self.write_set.into_iter().map(|(key, value)| match value {
             Some(value) => Operation::put(key, value),
             None => Operation::delete(key),
         });
-        self.read_set.into_iter().map(Operation::Require).chain(write_set).collect()
+        let read_set = self.read_set.into_iter().map(Operation::Require);
+        read_set.chain(write_set).chain(self.appends).collect()
     }
 }
 

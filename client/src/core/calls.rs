@@ -248,10 +248,10 @@ impl Core {
     pub(super) fn remove(&mut self, ticket: Ticket) {
         let Some(pending) = self.pending.get(ticket.0) else { return };
         let Pending { role, class, session, endpoint, deadline, sent_on, .. } = *pending;
+        self.watch_calls -= usize::from(role.belongs_to_watch() || pending.waits_for_log());
         if sent_on.is_none() {
             self.dequeue(ticket);
         }
-        self.watch_calls -= usize::from(role.belongs_to_watch());
         self.class_calls[class as usize] -= 1;
         self.deadlines.remove(deadline, ticket);
         if let Some(endpoint) = endpoint {

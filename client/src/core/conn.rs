@@ -2,7 +2,8 @@
 
 use bytes::BytesMut;
 use protocol::{
-    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, StreamRequest,
+    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, LogRequest, PROTOCOL_VERSION_MIN,
+    StreamRequest,
 };
 
 use super::class::{Class, Lane};
@@ -440,7 +441,11 @@ impl Conn {
     /// Checks that the node's protocol version and limits allow the request of `call`.
     pub(super) fn check(&self, call: &Pending) -> Result<(), Refusal> {
         let (append, speaks) = (call.as_append(), self.version);
-        let since = if append.is_some() { Append::SINCE } else { call.request.since() };
+        let since = match (&call.log, &append) {
+            (Some(_), _) => LogRequest::SINCE,
+            (None, Some(_)) => Append::SINCE,
+            (None, None) => call.request.since(),
+        };
         if speaks < since {
             let message = format!(
                 "node {} speaks protocol version {speaks}, and this request needs version {since}; \
@@ -449,9 +454,10 @@ impl Conn {
             );
             return Err(Refusal::not_done(ErrorCode::UnsupportedVersion, message));
         }
-        match append {
-            Some(append) => append.validate(&self.limits),
-            None => call.request.validate(&self.limits),
+        match (&call.log, append) {
+            (Some(log), _) => log.validate(&self.limits),
+            (None, Some(append)) => append.validate(&self.limits),
+            (None, None) => call.request.validate(&self.limits),
         }
     }
 

@@ -1,7 +1,8 @@
 //! The properties of a pending call that follow from its request and its earlier attempts.
 
 use protocol::{
-    Append, Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Wait,
+    Append, Certainty, Error as Refusal, ErrorCode, IfNotLeader, LogAction, LogRequest, LogWrite,
+    Operation, Request, Wait,
 };
 
 use super::class::Class;
@@ -17,6 +18,7 @@ impl Pending {
             class: Class::of(&request),
             request,
             is_append: false,
+            log: None,
             role,
             session: None,
             endpoint: None,
@@ -38,10 +40,22 @@ impl Pending {
         self.is_append.then_some(Append { origin: *origin, operations })
     }
 
+    fn log_write(&self) -> Option<&LogWrite> {
+        if let Some(LogRequest::Write(write)) = self.log.as_deref() { Some(write) } else { None }
+    }
+
+    /// Returns whether the call is a read that waits for the messages of a log.
+    pub(super) fn waits_for_log(&self) -> bool {
+        self.class == Class::Watch && self.log.is_some()
+    }
+
     /// Returns which of its session's sequence numbers the call may use.
     pub(super) fn share(&self) -> WindowShare {
-        let only_deletes = matches!(&self.request, Request::Transaction { operations, .. }
-            if !operations.iter().any(Operation::stores));
+        let only_deletes = match self.log_write() {
+            Some(write) => only_deletes(write),
+            None => matches!(&self.request, Request::Transaction { operations, .. }
+                if !operations.iter().any(Operation::stores)),
+        };
         match self.class {
             Class::Release => WindowShare::Release,
             Class::Control if only_deletes => WindowShare::Release,
@@ -61,13 +75,17 @@ impl Pending {
 
     /// Returns whether the call may be sent again after an attempt with an unknown outcome.
     pub(super) fn can_retry(&self) -> bool {
-        self.endpoint.is_none() && self.request.is_idempotent()
+        self.endpoint.is_none() && self.is_idempotent()
     }
 
     /// Returns whether the call stays on a silent connection, because only the response there can
     /// tell its outcome.
     pub(super) fn outlasts_silence(&self) -> bool {
-        self.endpoint.is_none() && !self.request.is_idempotent()
+        self.endpoint.is_none() && !self.is_idempotent()
+    }
+
+    fn is_idempotent(&self) -> bool {
+        self.log_write().map_or_else(|| self.request.is_idempotent(), LogWrite::is_idempotent)
     }
 
     /// Returns whether the call is retried after `refusal`, although that error is final. Nodes
@@ -139,7 +157,8 @@ impl Pending {
 
     /// Converts a rejection that ends a call into the error for the caller. If an earlier attempt
     /// may have been applied, the outcome is reported as unknown. The exception is a rejection that
-    /// comes from the replicated log, which holds for all attempts.
+    /// comes from the replicated log, which holds for all attempts. For a write of a log, it does
+    /// so only in a session: otherwise the cluster evaluates each attempt on its own.
     pub(super) fn final_error(&self, refusal: Refusal) -> Error {
         let is_from_log = matches!(
             refusal.code,
@@ -148,12 +167,22 @@ impl Pending {
                 | ErrorCode::LimitDiffers
                 | ErrorCode::ConditionFailed
                 | ErrorCode::NotACounter
+                | ErrorCode::Fenced
         );
-        if self.maybe_done && !is_from_log && refusal.certainty == Certainty::NotDone {
+        let holds_for_all = is_from_log && (self.log.is_none() || self.session.is_some());
+        if self.maybe_done && !holds_for_all && refusal.certainty == Certainty::NotDone {
             let message = format!("{} (an earlier attempt got no response)", refusal.message);
             let certainty = Certainty::Unknown;
             return Error::Refused(Refusal { certainty, message, ..refusal });
         }
         Error::Refused(refusal)
     }
+}
+
+fn only_deletes(write: &LogWrite) -> bool {
+    let deletes = |action: &LogAction| {
+        matches!(action, LogAction::Trim { .. } | LogAction::Delete | LogAction::Forget { .. })
+    };
+    !write.operations.iter().any(Operation::stores)
+        && write.log_operations.iter().all(|operation| deletes(&operation.action))
 }

@@ -3,12 +3,13 @@
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Header, IfNotLeader, Request,
-    Response, StreamResponse, Welcome, frame, kind,
+    Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Header, IfNotLeader,
+    LogResponse, Request, Response, StreamResponse, Welcome, frame, kind,
 };
 
 use super::class::Class;
 use super::conn::{Phase, SentKind};
+use super::logs::envelope;
 use super::{ConnId, Core, Micros, Pending, Role, Ticket};
 use crate::Error;
 
@@ -227,7 +228,11 @@ impl Core {
         body: &[u8],
     ) -> Result<(), DecodeError> {
         let bytes = frame::HEADER_BYTES + body.len();
-        let response = Response::decode_copied(kind, body)?;
+        let response = if LogResponse::has_kind(kind) && self.may_be_for_log(conn, request_id) {
+            envelope(kind, body)
+        } else {
+            Response::decode_copied(kind, body)?
+        };
         if request_id == 0 {
             self.handle_connection_error(now, conn, response);
             return Ok(());

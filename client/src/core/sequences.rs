@@ -1,6 +1,6 @@
 //! Assigns sequence numbers to the calls of sessions, and holds calls back while none is free.
 
-use protocol::{Certainty, Error as Refusal, ErrorCode};
+use protocol::{Certainty, Error as Refusal, ErrorCode, LogRequest};
 
 use super::class::Class;
 use super::session::{Phase, Session, WindowShare};
@@ -32,6 +32,9 @@ impl Core {
         pending.session = Some((key, Some(sequence)));
         if let Some(origin) = pending.request.origin_mut() {
             *origin = session.origin(sequence);
+            if let Some(LogRequest::Write(write)) = pending.log.as_deref_mut() {
+                write.origin = *origin;
+            }
         }
         true
     }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Bytes, BytesMut};
 use protocol::{
     Certainty, Error as Refusal, ErrorCode, Expect, Header, Hello, IfNotLeader, LeaderHint, Limits,
-    MemberChange, Origin, PROTOCOL_VERSION, Request, Response, SESSION_WINDOW, StreamRequest, Wait,
-    Welcome, frame,
+    LogRequest, MemberChange, Origin, PROTOCOL_VERSION, Request, Response, SESSION_WINDOW,
+    StreamRequest, Wait, Welcome, frame,
 };
 
 use super::conn::Phase;
@@ -22,6 +22,7 @@ mod lanes;
 mod leader_probe;
 mod locks;
 mod logins;
+mod logs;
 mod recovery;
 mod revisions;
 mod sessions;
@@ -55,6 +56,8 @@ struct World {
     /// The requests to open, cancel or query a watch stream that the nodes have received, with
     /// their request IDs.
     stream_requests: BTreeMap<ConnId, Vec<(u64, StreamRequest)>>,
+    /// The requests for logs that the nodes have received, with their request IDs.
+    log_requests: Vec<(u64, LogRequest)>,
     done: BTreeMap<Ticket, Result<Response, Error>>,
     lost: Vec<SessionKey>,
     /// The `SessionInJeopardy` and `SessionSafe` outputs so far.
@@ -78,6 +81,7 @@ impl World {
             addrs: BTreeMap::new(),
             arrived: BTreeMap::new(),
             stream_requests: BTreeMap::new(),
+            log_requests: Vec::new(),
             done: BTreeMap::new(),
             lost: Vec::new(),
             state_changes: Vec::new(),
@@ -184,6 +188,9 @@ impl World {
                 let request = StreamRequest::decode(kind, frame.body).unwrap();
                 let id = tag | frame.header.request_id;
                 self.stream_requests.entry(conn).or_default().push((id, tag_stream(request, tag)));
+            } else if LogRequest::has_kind(kind) {
+                let request = LogRequest::decode(kind, frame.body).unwrap();
+                self.log_requests.push((tag | frame.header.request_id, request));
             } else if Hello::decode(kind, frame.body.clone()).is_err() {
                 let request = Request::decode(kind, frame.body).unwrap();
                 let Header { request_id: id, if_not_leader, .. } = frame.header;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use protocol::{Certainty, Expect, Request, Response, Tally};
+use protocol::{Certainty, Expect, LogRequest, Request, Response, Tally};
 
 use super::room::{Place, Submission, Treatment, WaitingCall};
 use super::{Phase, Shared, State, Timeout, Waiter, closed};
@@ -60,10 +60,18 @@ impl Shared {
     /// Returns how much of the queue a call occupies, in bytes. A call that exceeds the whole queue
     /// runs alone.
     fn queue_bytes(&self, call: &Submission) -> u32 {
-        if call.treatment == Treatment::Urgent || is_control(&call.request) {
+        if matches!(call.treatment, Treatment::Urgent) || is_control(&call.request) {
             return 0;
         }
-        let bytes = CALL_OVERHEAD_BYTES + payload_bytes(&call.request);
+        let mut bytes = CALL_OVERHEAD_BYTES + payload_bytes(&call.request);
+        if let Treatment::Log(log) = &call.treatment {
+            if let LogRequest::Write(write) = &**log {
+                bytes += write.batch_bytes() + Tally::of(&write.operations).bytes;
+            } else if matches!(&**log, LogRequest::Read(read) if read.wait) {
+                // A long poll has the limit of watches, and must not hold up other calls.
+                return 0;
+            }
+        }
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.queue_bytes_max)
     }
 }
@@ -75,11 +83,14 @@ impl State {
         let WaitingCall { submission, bytes, began, waker } = call;
         let Submission { request, session, target, timeout, treatment } = submission;
         let is_control =
-            treatment == Treatment::Urgent && payload_bytes(&request) <= CONTROL_BYTES_MAX;
-        let (adapts, is_append) = (timeout.adapts, treatment == Treatment::Append);
+            matches!(treatment, Treatment::Urgent) && payload_bytes(&request) <= CONTROL_BYTES_MAX;
+        let (adapts, is_append) = (timeout.adapts, matches!(treatment, Treatment::Append));
         let options = CallOptions { submitted_at: began, adapts, is_control, is_append };
         let call = Call { request, session, target, deadline: timeout.deadline(began) };
         let ticket = self.core.submit_unsent(now, call, options);
+        if let Treatment::Log(log) = treatment {
+            self.core.attach_log(ticket, log);
+        }
         self.room.free_bytes -= bytes;
         self.waiters.insert(ticket.0, Waiter::Caller { waker, bytes });
         ticket

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-use protocol::Request;
+use protocol::{LogRequest, Request};
 
 use super::{State, Timeout};
 use crate::core::{Micros, SessionKey, Target, Ticket};
@@ -21,13 +21,14 @@ pub(crate) struct Submission {
 }
 
 /// How a request is sent, where its type does not say so.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Treatment {
     Usual,
     /// The request should not wait behind other data, like those for sessions and locks.
     Urgent,
     /// The request is a transaction that appends records.
     Append,
+    /// The request stands in for this request for a log.
+    Log(Box<LogRequest>),
 }
 
 /// A call's position among the calls that have had to wait for room.

@@ -22,6 +22,14 @@ mod batches_and_conveniences {
     use holdfast_client::{Bytes, CommitOutcome, GetManyReply, Pipeline, PipelineReply, copy};
 }
 
+mod logs {
+    use holdfast_client::core::log_response;
+    use holdfast_client::{
+        AppendOptions, Commit, Consumer, ConsumerStatus, Log, LogReader, LogRetention, LogStart,
+        LogStatus, Message, Producer, ProducerOptions, Receipt,
+    };
+}
+
 mod core_module {
     use holdfast_client::core::{
         Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput,

@@ -11,6 +11,9 @@ use tokio::task::JoinSet;
 
 use super::{one_node, ready, run, three_nodes};
 
+#[path = "../../../client/tests/cluster/logs.rs"]
+mod logs;
+
 macro_rules! example {
     ($name:ident, $path:literal) => {
         #[path = $path]
@@ -22,7 +25,6 @@ macro_rules! example {
 example!(barrier, "../../../client/examples/barrier.rs");
 example!(counter, "../../../client/examples/counter.rs");
 example!(partitions, "../../../client/examples/partitions.rs");
-example!(queue, "../../../client/examples/queue.rs");
 example!(read_write_lock, "../../../client/examples/read_write_lock.rs");
 example!(zookeeper_lock, "../../../client/examples/zookeeper_lock.rs");
 
@@ -260,49 +262,6 @@ fn member_whose_work_has_failed_leaves_its_share_to_the_others() {
 }
 
 #[test]
-fn queue_jobs_complete_exactly_once_despite_worker_exits() {
-    const JOBS: usize = 200;
-    run(async {
-        let mut cluster = three_nodes();
-        let client = ready(&cluster).await;
-        let (progress, mut workers) = (Progress::new(), JoinSet::new());
-        for quits_after in [10, 20, usize::MAX] {
-            let (client, progress) = (client.clone(), progress.clone());
-            workers.spawn(async move {
-                loop {
-                    let session = session(&client).await;
-                    let mut worker = queue::Worker::new(&session, "q");
-                    for _ in 0..quits_after {
-                        let job = worker.take().await.unwrap();
-                        let done = [b"done/", &job.name[..]].concat();
-                        job.done(vec![Operation::add(done, 1)]).await.unwrap();
-                        progress.step();
-                    }
-                    worker.take().await.unwrap();
-                    session.close().await.unwrap();
-                }
-            });
-        }
-        let pusher = session(&client).await;
-        let push = async {
-            for job in 0..JOBS {
-                queue::push(&pusher, "q", &job.to_string(), Vec::new()).await.unwrap();
-            }
-        };
-        let all = async { tokio::join!(push, progress.kill_leaders_until(&mut cluster, JOBS)) };
-        tokio::select! {
-            _ = all => workers.shutdown().await,
-            ended = workers.join_next() => panic!("a worker exited unexpectedly: {ended:?}"),
-        }
-        for job in 0..JOBS {
-            let done = client.get(format!("done/{job}")).await.unwrap().item;
-            assert_eq!(done.expect("the job was completed").value, "1", "job {job}");
-        }
-        assert_eq!(client.count(0, KeyRange::prefix("q/")).await.unwrap().count, 0);
-    });
-}
-
-#[test]
 fn zookeeper_style_lock_is_exclusive_and_fifo() {
     const USERS: usize = 4;
     const TIMES: usize = 50;
@@ -377,25 +336,6 @@ fn read_write_lock_admits_many_readers_or_one_writer() {
         let all = progress.kill_leaders_until(&mut cluster, CLIENTS * TIMES);
         tokio::join!(all, guests.join_all());
         assert!(shared.together.load(Ordering::SeqCst), "no readers ever overlapped");
-    });
-}
-
-/// Regression test: a queue worker failed when the revision of its watch on the queue had been
-/// compacted.
-#[test]
-fn queue_worker_continues_after_its_watch_is_compacted() {
-    run(async {
-        let cluster = one_node();
-        let client = ready(&cluster).await;
-        let session = session(&client).await;
-        let mut worker = queue::Worker::new(&session, "q");
-        queue::push(&session, "q", "long", Vec::new()).await.unwrap();
-        let long = worker.take().await.unwrap();
-        queue::push(&session, "q", "next", Vec::new()).await.unwrap();
-        let now = client.put("now", "").await.unwrap();
-        client.compact(now).await.unwrap();
-        assert_eq!(worker.take().await.unwrap().name, "next");
-        long.done(Vec::new()).await.unwrap();
     });
 }
 

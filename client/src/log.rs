@@ -1,0 +1,259 @@
+//! Logs: named sequences of messages, with producers, readers and consumers.
+//!
+//! Logs require protocol version 10. They fail with [`ErrorCode::UnsupportedVersion`] on an older
+//! node, and with [`ErrorCode::UpgradePending`] until all members are upgraded.
+
+mod call;
+mod consumer;
+mod producer;
+mod reader;
+mod receipt;
+
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+use protocol::{
+    CursorKind, ErrorCode, KeyRange, LogAction, LogRead, LogRequest, LogResponse, LogRetention,
+    LogStart, LogStatus, LogWrite, Operation,
+};
+
+pub use self::consumer::{Commit, Consumer};
+pub use self::producer::{Producer, ProducerOptions};
+pub use self::reader::{LogReader, Message};
+pub use self::receipt::Receipt;
+use crate::borrowed::copy;
+use crate::client::Client;
+use crate::session::Session;
+use crate::{Error, Result};
+
+/// A handle to a log, created by [`Client::log`] or [`Session::log`].
+///
+/// The cluster gives each message a position. Positions rise in commit order, and have gaps. A log
+/// exists from its first write on; until then, it reads as empty.
+///
+/// ```no_run
+/// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
+/// use holdfast_client::LogStart;
+///
+/// let log = client.log("orders");
+/// log.append(["order 17 was paid"]).await?;
+/// let mut reader = log.reader(LogStart::Beginning);
+/// for message in reader.next().await? {
+///     println!("{}: {:?}", message.position, message.value);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Log {
+    client: Client,
+    name: Bytes,
+}
+
+/// The conditions and further changes of [`Log::append_with`].
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct AppendOptions {
+    last: Option<u64>,
+    operations: Vec<Operation>,
+}
+
+impl Client {
+    /// Returns a handle to a log, without contacting the cluster. A name has 1 to 255 bytes of
+    /// UTF-8, without control characters.
+    pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
+        Log { client: self.clone(), name: copy(name) }
+    }
+
+    /// Lists all logs whose names are in a range, sorted by name.
+    pub async fn logs(&self, mut names: KeyRange) -> Result<Vec<LogStatus>> {
+        let mut all = Vec::new();
+        loop {
+            let response = call::call(self, LogRequest::List(names.clone())).await?;
+            let LogResponse::List { logs, more } = response else {
+                return Err(call::unexpected(&response));
+            };
+            let rest = logs.last().map(|last| names.after(&last.name));
+            all.extend(logs);
+            if !more {
+                return Ok(all);
+            }
+            let problem = "an empty page reports that more logs follow";
+            names = rest.ok_or_else(|| Error::UnexpectedReply { problem: problem.to_owned() })?;
+        }
+    }
+}
+
+impl Session {
+    /// Like [`Client::log`], but the handle's writes take effect exactly once. Its producers and
+    /// consumers have that guarantee anyway, and do not depend on the session.
+    pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
+        self.writes().log(name)
+    }
+}
+
+impl Log {
+    /// Returns the log's name.
+    pub fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// Appends all `messages` or none, and returns their consecutive positions. The batch has at
+    /// least one message, and the size limit of a value.
+    ///
+    /// Concurrent appends are stored in any order. Use a [`Producer`] for a stream of messages.
+    pub fn append(
+        &self,
+        messages: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Range<u64>>> + Send {
+        self.append_with(messages, AppendOptions::new())
+    }
+
+    /// Like [`Log::append`], atomically with conditions and changes of keys.
+    ///
+    /// ```no_run
+    /// # async fn example(log: holdfast_client::Log, last: u64) -> holdfast_client::Result<()> {
+    /// use holdfast_client::{AppendOptions, Operation};
+    ///
+    /// let options = AppendOptions::new().after(last).with(Operation::put("order/17", "paid"));
+    /// log.append_with(["order 17 was paid"], options).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn append_with(
+        &self,
+        messages: impl IntoIterator<Item: AsRef<[u8]>>,
+        options: AppendOptions,
+    ) -> impl Future<Output = Result<Range<u64>>> + Send {
+        let (batch, AppendOptions { last, operations }) = (call::pack(messages), options);
+        async move {
+            let count = batch.count();
+            let Some(batch) = batch.finish() else {
+                let message = "an append needs at least one message";
+                return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
+            };
+            let append = LogWrite::new(self.name.clone(), [LogAction::Append { batch, last }]);
+            let first = call::write(&self.client, LogWrite { operations, ..append }).await?.number;
+            Ok(first..first.saturating_add(count))
+        }
+    }
+
+    /// Opens a producer, which creates the log if it does not exist.
+    pub async fn producer(&self, options: ProducerOptions) -> Result<Producer> {
+        Producer::open(self.client.without_session(), self.name.clone(), options).await
+    }
+
+    /// Returns a reader. [`LogStart::End`] means the end at the time of its first read.
+    pub fn reader(&self, start: LogStart) -> LogReader {
+        LogReader::new(self.client.clone(), self.name.clone(), start)
+    }
+
+    /// Opens a named consumer at its last committed position, or at the beginning if it is new. This
+    /// fences an open consumer of the same name, and creates the log if it does not exist.
+    pub fn consumer(
+        &self,
+        name: impl AsRef<[u8]>,
+    ) -> impl Future<Output = Result<Consumer>> + Send {
+        Consumer::open(self.client.without_session(), self.name.clone(), copy(name))
+    }
+
+    /// Returns the log's extent, retention and consumers, or `None` if it does not exist.
+    pub async fn status(&self) -> Result<Option<LogStatus>> {
+        Ok(self.client.logs(KeyRange::key(self.name.clone())).await?.pop())
+    }
+
+    /// Discards the messages below position `before`. A reader that has not read them gets
+    /// [`ErrorCode::MessagesMissed`].
+    pub async fn trim(&self, before: u64) -> Result<()> {
+        self.change(LogAction::Trim { before }).await
+    }
+
+    /// Replaces both retention limits, and applies them. Creates the log if it does not exist.
+    pub async fn retain(&self, retention: LogRetention) -> Result<()> {
+        self.change(LogAction::Retain(retention)).await
+    }
+
+    /// Deletes the log with its messages, retention, producers and consumers. A missing log is not
+    /// an error.
+    pub async fn delete(&self) -> Result<()> {
+        self.change(LogAction::Delete).await
+    }
+
+    /// Sets the position from which a consumer continues, and fences it if it is open. Creates the
+    /// consumer if it does not exist.
+    pub fn move_consumer(
+        &self,
+        name: impl AsRef<[u8]>,
+        to: LogStart,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let name = copy(name);
+        async move {
+            let position = match to {
+                LogStart::Beginning => 0,
+                LogStart::Position(position) => position,
+                LogStart::End => u64::MAX,
+                LogStart::Time(_) => {
+                    let read = LogRead { log: self.name.clone(), id: 0, start: to, wait: false };
+                    let page = call::page(call::call(&self.client, LogRequest::Read(read)).await)?;
+                    if page.batches.is_empty() { page.next } else { page.start }
+                }
+            };
+            self.change(LogAction::Move { name, position }).await
+        }
+    }
+
+    /// Deletes a consumer's position, and fences it if it is open. A missing consumer is not an
+    /// error.
+    pub fn forget_consumer(
+        &self,
+        name: impl AsRef<[u8]>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        self.change(LogAction::Forget { kind: CursorKind::Consumer, name: copy(name), epoch: 0 })
+    }
+
+    /// Deletes a named producer's count of messages, and fences it if it is open. A missing producer
+    /// is not an error.
+    pub fn forget_producer(
+        &self,
+        name: impl AsRef<[u8]>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        self.change(LogAction::Forget { kind: CursorKind::Producer, name: copy(name), epoch: 0 })
+    }
+
+    /// Runs raw actions atomically, as a restore does. Returns the `revision` and the `number` of
+    /// [`LogResponse::Written`].
+    #[doc(hidden)]
+    pub async fn write(&self, actions: Vec<LogAction>) -> Result<(u64, u64)> {
+        let written = call::write(&self.client, LogWrite::new(self.name.clone(), actions)).await?;
+        Ok((written.revision, written.number))
+    }
+
+    async fn change(&self, action: LogAction) -> Result<()> {
+        self.write(vec![action]).await.map(drop)
+    }
+}
+
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Log").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl AppendOptions {
+    /// Creates the options of an unconditional append.
+    pub fn new() -> AppendOptions {
+        AppendOptions::default()
+    }
+
+    /// Requires that the last message ever appended has the position `last`, or with 0 that there is
+    /// none. The append otherwise fails with [`ErrorCode::ConditionFailed`].
+    pub fn after(mut self, last: u64) -> AppendOptions {
+        self.last = Some(last);
+        self
+    }
+
+    /// Adds a requirement or a change of keys. An `if`, a read or a sequential put is not allowed.
+    pub fn with(mut self, operation: Operation) -> AppendOptions {
+        self.operations.push(operation);
+        self
+    }
+}

@@ -1,0 +1,149 @@
+//! A reader whose position the cluster stores, atomically with the results of its messages.
+
+use std::fmt;
+
+use bytes::Bytes;
+use protocol::{CursorKind, LogAction, LogOperation, LogRequest, LogStart, LogWrite, Operation};
+
+use super::call::{self, Cursor, Started};
+use super::reader::{LogReader, Message};
+use crate::borrowed::copy;
+use crate::client::Client;
+use crate::{Error, Result};
+
+/// A named reader whose position the cluster stores. Created by
+/// [`Log::consumer`](crate::Log::consumer).
+///
+/// The changes in a [`Commit`] take effect exactly once per message. Effects outside the cluster
+/// happen at least once, because a successor reads the messages after the last commit again.
+///
+/// Opening a consumer fences its predecessor, whose commits then fail with
+/// [`ErrorCode::Fenced`](crate::ErrorCode::Fenced).
+///
+/// ```no_run
+/// # async fn example(log: holdfast_client::Log) -> holdfast_client::Result<()> {
+/// use holdfast_client::Commit;
+///
+/// let mut consumer = log.consumer("billing").await?;
+/// loop {
+///     let orders = consumer.next().await?;
+///     let invoices = orders.iter().map(|order| [b"invoice for ", &order.value[..]].concat());
+///     consumer.commit(Commit::new().append("invoices", invoices)).await?;
+/// }
+/// # }
+/// ```
+pub struct Consumer {
+    client: Client,
+    log: Bytes,
+    cursor: Cursor,
+    reader: LogReader,
+    /// The commit in flight. It survives a cancelled [`Consumer::commit`].
+    committing: Option<Started>,
+    failure: Option<Error>,
+}
+
+/// The changes that [`Consumer::commit`] applies together with the consumer's position. They have
+/// the size limit of a transaction.
+#[derive(Clone, Debug, Default)]
+#[must_use = "the changes take effect only when they are committed"]
+pub struct Commit {
+    operations: Vec<Operation>,
+    appends: Vec<LogOperation>,
+}
+
+impl Consumer {
+    pub(super) async fn open(client: Client, log: Bytes, name: Bytes) -> Result<Consumer> {
+        let (cursor, opened) = Cursor::open(&client, &log, CursorKind::Consumer, name).await?;
+        let reader = LogReader::new(client.clone(), log.clone(), LogStart::Position(opened.number));
+        Ok(Consumer { client, log, cursor, reader, committing: None, failure: None })
+    }
+
+    /// See [`LogReader::set_limits`].
+    pub fn set_limits(&mut self, messages_max: usize, bytes_max: usize) {
+        self.reader.set_limits(messages_max, bytes_max);
+    }
+
+    /// Waits for the next messages. See [`LogReader::next`].
+    pub async fn next(&mut self) -> Result<Vec<Message>> {
+        self.finish_commit().await?;
+        self.reader.next().await
+    }
+
+    /// Returns the next messages, or none at the end of the log. See [`LogReader::try_next`].
+    pub async fn try_next(&mut self) -> Result<Vec<Message>> {
+        self.finish_commit().await?;
+        self.reader.try_next().await
+    }
+
+    /// Returns the position after the messages so far, which the next commit stores.
+    pub fn position(&self) -> u64 {
+        self.reader.position()
+    }
+
+    /// See [`LogReader::skip_missed`].
+    pub fn skip_missed(&mut self) {
+        self.reader.skip_missed();
+    }
+
+    /// Atomically stores the consumer's [position](Consumer::position) and applies `commit`.
+    ///
+    /// A failed commit ends the consumer: all later calls return its error. Open the consumer again
+    /// to continue from the stored position.
+    ///
+    /// If the future is dropped after it has sent the commit, the commit continues, and the
+    /// consumer's next call waits for its result.
+    pub async fn commit(&mut self, commit: Commit) -> Result<()> {
+        self.finish_commit().await?;
+        let advance = self.cursor.advance(self.reader.position());
+        let mut write = LogWrite::new(self.log.clone(), [advance]);
+        write.operations = commit.operations;
+        write.log_operations.extend(commit.appends);
+        self.committing = Some(Started::new(&self.client, LogRequest::Write(write)));
+        self.finish_commit().await
+    }
+
+    /// Waits for the commit in flight, if any. Fails if any commit has failed.
+    async fn finish_commit(&mut self) -> Result<()> {
+        if let Some(committing) = &mut self.committing {
+            self.failure = call::written(committing.await).err();
+            self.committing = None;
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+}
+
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Consumer");
+        fields
+            .field("name", &self.cursor.name)
+            .field("reader", &self.reader)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Commit {
+    /// Creates a commit that stores only the position.
+    pub fn new() -> Commit {
+        Commit::default()
+    }
+
+    /// Adds a requirement or a change of keys. An `if`, a read or a sequential put is not allowed.
+    pub fn with(mut self, operation: Operation) -> Commit {
+        self.operations.push(operation);
+        self
+    }
+
+    /// Adds an append to any log, unless `messages` is empty.
+    pub fn append(
+        mut self,
+        log: impl AsRef<[u8]>,
+        messages: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Commit {
+        if let Some(batch) = call::pack(messages).finish() {
+            let action = LogAction::Append { batch, last: None };
+            self.appends.push(LogOperation { log: copy(log), action });
+        }
+        self
+    }
+}
