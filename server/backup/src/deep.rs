@@ -9,6 +9,7 @@ use std::path::Path;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use objects::Store;
+use state::LogRecord;
 
 use crate::archive::Archive;
 use crate::catalog::{Base, Catalog, Plan};
@@ -114,7 +115,10 @@ impl<'a, F: FnMut() -> Result<Option<Record>, ReadError>> Comparable<'a, F> {
 fn describe(record: &Record) -> String {
     match record {
         Record::Lease(lease) => format!("lease {:x}", lease.id),
-        Record::Key(record) => format!("key `{}`", escaped(&record.key)),
+        Record::Key(record) => match LogRecord::decode(&record.key, &record.value) {
+            Some((log, _)) => format!("a record of log `{}`", escaped(log)),
+            None => format!("key `{}`", escaped(&record.key)),
+        },
         Record::Acl(acl) => format!("ACL {}", acl.id),
         Record::Znode(znode) => format!("znode `{}`", escaped(&znode.path)),
     }

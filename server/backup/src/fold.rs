@@ -10,7 +10,8 @@ use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes};
 use ctl::connect::escaped;
-use state::RESERVED_KEYS;
+use protocol::KeyRange;
+use state::{LOG_KEYS, RESERVED_KEYS};
 
 use self::sorter::{Merge, Sorter};
 use crate::catalog::Plan;
@@ -39,7 +40,7 @@ pub(crate) struct Workspace {
     pub(crate) memory_bytes: usize,
 }
 
-/// The key prefixes that an archive omits. They do not apply to users and roles.
+/// The prefixes of the keys and logs that an archive omits. They do not apply to users and roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Excluded(pub(crate) BTreeSet<Bytes>);
 
@@ -80,7 +81,7 @@ impl Workspace {
 
 impl Excluded {
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.0.iter().any(|prefix| key.starts_with(prefix)) && key < RESERVED_KEYS
+        is_excluded(&self.0, key)
     }
 
     pub(crate) fn covers(&self, record: &Record) -> bool {
@@ -271,6 +272,15 @@ impl Reduction<'_> {
             }
         })
     }
+}
+
+/// Returns whether `key` has one of `prefixes`, or stores a part of a log whose name has one.
+pub(crate) fn is_excluded<'a>(prefixes: impl IntoIterator<Item = &'a Bytes>, key: &[u8]) -> bool {
+    let is_in_log = |prefix: &Bytes| {
+        key.starts_with(LOG_KEYS)
+            && state::log_key_range(&KeyRange::prefix(prefix.clone())).contains(key)
+    };
+    key < RESERVED_KEYS && prefixes.into_iter().any(|it| key.starts_with(it) || is_in_log(it))
 }
 
 fn set_sort_key(out: &mut Vec<u8>, position: &(u8, Bytes)) {

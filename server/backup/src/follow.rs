@@ -27,7 +27,7 @@ use ctl::outcome::{Exit, Failure};
 use objects::Location;
 use parking_lot::Mutex;
 use protocol::KEY_BYTES_MAX;
-use state::RESERVED_KEYS;
+use state::{LOG_KEYS, RESERVED_KEYS};
 use support::address::parse_endpoint;
 use support::units::parse_bytes;
 
@@ -100,7 +100,7 @@ pub(crate) struct Args {
     /// Create the missing parent directories of an archive in a directory
     #[arg(long)]
     create_parents: bool,
-    /// Do not archive the keys with this prefix; may be repeated
+    /// Do not archive the keys and logs with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX", value_parser = word_parser())]
     exclude: Vec<OsString>,
     /// Directory for temporary files; the default is `$TMPDIR`, or /tmp
@@ -174,6 +174,11 @@ impl Args {
                 let prefix = escaped(prefix);
                 let message = format!("--exclude `{prefix}` covers the keys of users and znodes");
                 return Err(Failure::usage(message));
+            }
+            if prefix.starts_with(LOG_KEYS) {
+                let prefix = escaped(prefix);
+                let message = format!("--exclude `{prefix}` covers the internal keys of logs");
+                return Err(Failure::usage(message).hint("exclude logs by their names"));
             }
         }
         let keep_source = match self.keep {

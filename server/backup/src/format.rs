@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 
 use bytes::{Buf, BufMut, Bytes};
 use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use state::CounterSource;
+use state::{CounterSource, LOG_KEYS, LogRecord};
 
 use self::block::{BlockReader, write_block};
 use self::record::RECORD_HEADER_BYTES_MAX;
@@ -61,7 +61,7 @@ impl Header {
     }
 }
 
-/// The key, byte, lease and znode counts of a backup.
+/// The key, byte, lease, znode and log counts of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Totals {
     /// The number of keys.
@@ -72,6 +72,10 @@ pub(crate) struct Totals {
     pub(crate) leases: u64,
     /// The number of znodes, including the built-in ones.
     pub(crate) znodes: u64,
+    /// How many of the keys store logs. The trailer does not have this count.
+    pub(crate) log_keys: u64,
+    /// The number of complete logs. The trailer does not have this count.
+    pub(crate) logs: u64,
 }
 
 impl Totals {
@@ -87,6 +91,20 @@ impl Totals {
     pub(crate) fn add_key(&mut self, record: &KeyRecord) {
         self.keys += 1;
         self.bytes += record.bytes() as u64;
+        if self.is_log_key(&record.key) {
+            self.log_keys += 1;
+            let decoded = LogRecord::decode(&record.key, &record.value);
+            self.logs += u64::from(matches!(
+                decoded,
+                Some((_, LogRecord::Head { is_restoring: false, .. }))
+            ));
+        }
+    }
+
+    /// Returns whether `key`, which follows the keys so far, stores a log. Without the root key,
+    /// which sorts first, the keys in that range belong to an application.
+    pub(crate) fn is_log_key(&self, key: &[u8]) -> bool {
+        key == LOG_KEYS || self.log_keys > 0 && key.starts_with(LOG_KEYS)
     }
 
     /// Encodes the totals as the trailer of a backup. Version 2 added the lease count, and version

@@ -30,7 +30,7 @@ pub use self::tree::znode_problem;
 use crate::format::{KeyRecord, LeaseRecord};
 use crate::interrupt::{Interrupts, Stage};
 use crate::positions::CopiedPositions;
-use crate::{RETRY_TIMEOUT, reserved};
+use crate::{RETRY_TIMEOUT, logs, reserved};
 
 mod marker;
 mod tree;
@@ -108,7 +108,12 @@ impl ImportTarget {
         self.value_bytes_max
     }
 
-    /// Counts the keys, except those that store users and roles.
+    /// Counts the logs.
+    pub async fn count_logs(&self) -> Result<u64, Failure> {
+        Ok(logs::count_logs(&self.client).await?)
+    }
+
+    /// Counts the keys, including those that store logs, but not those of users and roles.
     pub async fn count_keys(&self) -> Result<u64, Failure> {
         Ok(self.client.count(0, application_keys()).await?.count)
     }
@@ -150,7 +155,8 @@ impl ImportTarget {
         Ok(importer)
     }
 
-    /// Begins an import that replaces an unfinished import, and deletes all keys, leases and locks.
+    /// Begins an import that replaces an unfinished import, and deletes all keys, logs, leases and
+    /// locks.
     pub async fn restart(
         self,
         scope: ImportScope,
@@ -165,6 +171,7 @@ impl ImportTarget {
         importer.send(ImportStep::Restart).await?;
         let target = &mut importer.target;
         target.release_locks().await?;
+        logs::delete_all(&target.client).await?;
         target.client.delete_range(application_keys()).await?;
         for leases in target.live_leases().await?.chunks(LEASES_PER_CALL) {
             let revoke = |lease: &LeaseStatus| BulkRequest::RevokeLease { id: lease.id };
@@ -222,6 +229,12 @@ impl Importer {
             }
             jumped => Ok(jumped.map(drop)?),
         }
+    }
+
+    /// Makes the positions of later records and messages exceed `counter`, the source's counter.
+    /// This takes effect when the import finishes.
+    pub fn continue_positions_after(&mut self, counter: u64) {
+        self.positions.add_counter(counter);
     }
 
     /// Raises the cluster's revision to at least `revision`.

@@ -1,4 +1,4 @@
-//! `holdfast backup`: saves the keys and znodes of a cluster, and verifies or restores them.
+//! `holdfast backup`: saves the keys, logs and znodes of a cluster, and verifies or restores them.
 //!
 //! A *backup* is one file with the state at one revision. An *archive* holds backups, called
 //! *bases*, and the changes between them. Any revision of an archive is restored by *folding* a
@@ -20,6 +20,7 @@ use self::format::{Header, Totals};
 pub use self::format::{KeyRecord, LeaseRecord};
 pub use self::import::{ImportScope, ImportTarget, Importer, Unfinished, znode_problem};
 pub use self::interrupt::{Interrupts, with_restart_hint};
+pub use self::logs::count_logs;
 pub use self::progress::Progress;
 use self::source::Place;
 pub use self::target::Target;
@@ -38,6 +39,7 @@ mod interrupt;
 mod keygen;
 mod list;
 mod live;
+mod logs;
 mod make;
 mod offsets;
 mod point;
@@ -58,9 +60,9 @@ const LONG_ABOUT: &str = "\
 Save, verify and restore backups.
 
 A backup is a consistent copy of all keys at one revision, taken while the cluster serves \
-requests. A backup includes users, roles, etcd leases with their keys, and the znode tree, but \
-not sessions, locks, ephemeral keys or ephemeral znodes. For disaster recovery, restore it into \
-an empty cluster.
+requests. A backup includes logs, users, roles, etcd leases with their keys, and the znode tree, \
+but not sessions, locks, ephemeral keys or ephemeral znodes. For disaster recovery, restore it \
+into an empty cluster.
 
 An archive, which `follow` writes to an object store or a directory, holds backups and every \
 change between them. It can be restored to any time or revision. A URL names one backup if it ends \
@@ -155,19 +157,24 @@ fn summary_json(header: &Header, totals: Totals) -> Value {
         "revision": header.revision,
         "fencing_token": header.token,
         "made_ms": header.created_ms,
-        "keys": totals.keys,
+        "keys": totals.keys - totals.log_keys,
+        "logs": totals.logs,
         "bytes": totals.bytes,
         "leases": totals.leases,
         "znodes": totals.znodes,
     })
 }
 
-/// Formats a backup's key and znode counts for the user. `reserved_keys` counts the keys that store
-/// users and roles. They are shown separately, because key listings omit them.
+/// Formats a backup's key, log and znode counts for the user. `reserved_keys` counts the keys that
+/// store users and roles. They are shown separately, because key listings omit them.
 fn format_counts(totals: Totals, reserved_keys: u64) -> String {
-    let mut text = counted(totals.keys - reserved_keys, "key");
+    let mut text = counted(totals.keys - totals.log_keys - reserved_keys, "key");
     if reserved_keys > 0 {
         text = format!("{text} (plus {reserved_keys} for users, roles and quotas)");
+    }
+    if totals.logs > 0 {
+        let separator = if totals.znodes == 0 { " and" } else { "," };
+        text = format!("{text}{separator} {}", counted(totals.logs, "log"));
     }
     if totals.znodes == 0 {
         text

@@ -1,15 +1,17 @@
-//! `holdfast backup restore --into-live`: puts a key prefix or a znode subtree back into a cluster
-//! that is in use.
+//! `holdfast backup restore --into-live`: puts the keys and logs with a prefix, or a znode subtree,
+//! back into a cluster that is in use.
 //!
 //! The command compares the backup with one revision of the cluster, and shows the difference. It
-//! writes only after it has validated the whole backup and the user has agreed. Every write is
-//! conditional, so it never overwrites a change that the user has not seen. The writes are not
-//! atomic as a whole, but running the command again continues where it stopped.
+//! writes only after it has validated the whole backup and the user has agreed. Every write except
+//! the replacement of a log is conditional, so it never overwrites a change that the user has not
+//! seen. The writes are not atomic as a whole, but running the command again continues where it
+//! stopped.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
+use bytes::Bytes;
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on, escaped, unexpected, word_parser};
 use ctl::outcome::{Exit, Failure};
@@ -18,7 +20,8 @@ use protocol::{Request, Response};
 use serde_json::json;
 use support::text::counted;
 
-use self::difference::{Applied, Backup, Difference, Recorder};
+use self::difference::{Applied, Backup, CONFLICTS_NAMED_MAX, Difference, Recorder};
+use self::logs::{Collector, Plan};
 use crate::RETRY_TIMEOUT;
 use crate::fold::Excluded;
 use crate::interrupt::{Interrupts, Stage};
@@ -28,6 +31,7 @@ use crate::source::Source;
 
 mod difference;
 mod keys;
+mod logs;
 mod tree;
 
 const RETRY_HINT: &str = "run the command again to see and restore the remaining difference";
@@ -40,19 +44,22 @@ pub(crate) struct LiveArgs {
     /// Show how --prefix or --znode differs from the backup, and restore only that part
     #[arg(long, requires = "part", conflicts_with_all = ["restart", "without_users", "counter_floor", "skip_clock_check"])]
     pub(crate) into_live: bool,
-    /// Make the keys with this prefix equal to the backup: create, overwrite and delete
+    /// Make the keys with this prefix equal to the backup, and create the missing logs with it
     #[arg(long, value_name = "P", group = "part", value_parser = word_parser())]
     prefix: Option<OsString>,
     /// Create the missing znodes of this subtree
     #[arg(long, value_name = "PATH", group = "part", value_parser = path_arg)]
     znode: Option<String>,
-    /// Only create missing keys; do not overwrite or delete any
+    /// Only create missing keys and logs; do not overwrite or delete any
     #[arg(long, requires = "into_live")]
     only_missing: bool,
+    /// Replace the existing logs that differ from the backup; their newer messages are lost
+    #[arg(long, requires = "prefix", conflicts_with_all = ["only_missing", "znode"])]
+    replace_logs: bool,
     /// Show the whole difference, and change nothing
     #[arg(long, requires = "into_live", conflicts_with = "yes")]
     dry_run: bool,
-    /// Overwrite and delete keys although the backup is of another cluster
+    /// Overwrite and delete data although the backup is of another cluster
     #[arg(long, requires = "into_live")]
     other_cluster: bool,
     /// Do not ask for confirmation
@@ -77,7 +84,7 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     let mut backup = Backup::open(input.source)?;
     let mut recorder = Recorder::new(input.scratch)?;
-    let positions = block_on(async {
+    let (mut positions, logs) = block_on(async {
         match (&args.prefix, &args.znode) {
             (Some(prefix), _) => {
                 let scope = keys::Scope {
@@ -85,11 +92,18 @@ pub(crate) fn run(
                     only_missing: args.only_missing,
                     excluded: input.excluded,
                 };
-                keys::compare(connect, &scope, &mut backup, &mut recorder).await
+                let mut logs = Collector::new(scope.prefix.clone(), input.excluded, input.scratch)?;
+                let positions =
+                    keys::compare(connect, &scope, &mut backup, &mut logs, &mut recorder).await?;
+                let client = connect.cluster()?.client;
+                Ok((
+                    positions,
+                    Some(logs.compare(&client, args.replace_logs, &mut recorder).await?),
+                ))
             }
             (None, Some(path)) => {
                 tree::compare(connect, path.as_bytes(), &mut backup, &mut recorder).await?;
-                Ok(CopiedPositions::default())
+                Ok((CopiedPositions::default(), None))
             }
             (None, None) => unreachable!("clap requires one of the two flags"),
         }
@@ -98,6 +112,8 @@ pub(crate) fn run(
     let source_revision = header.revision;
     let difference = recorder.finish()?;
     let is_own = check_cluster(args, connect, header.cluster, &difference)?;
+    positions.add_counter(header.token);
+    positions.add_revision(header.revision);
     // The cluster's counter has passed the positions that the cluster itself has assigned.
     let positions = if is_own { CopiedPositions::default() } else { positions };
     let noun = if args.znode.is_some() { "znode" } else { "key" };
@@ -107,11 +123,18 @@ pub(crate) fn run(
     if !args.dry_run && difference.writes() > 0 {
         result = confirm(args, &difference, noun)
             .inspect(|()| input.interrupts.enter(Stage::WritingLive))
-            .and_then(|()| apply(args, connect, &difference, positions, &mut applied, noun));
+            .and_then(|()| {
+                apply(args, connect, &difference, logs.as_ref(), positions, &mut applied, noun)
+            });
+    } else if let Some(prefix) = args.prefix.as_ref().filter(|_| !args.dry_run && !is_own) {
+        // The source may have trimmed all records, while its readers store positions elsewhere.
+        result = block_on(async {
+            positions.advance(&connect.cluster()?.client, prefix.as_bytes()).await
+        });
     }
     listing.finish(&json!({
         "source_revision": source_revision,
-        "applied": applied.done,
+        "applied": applied.done + applied.logs,
         "conflicts": applied.conflicts,
     }))?;
     result?;
@@ -121,10 +144,14 @@ pub(crate) fn run(
     if applied.conflicts > 0 {
         return Err(conflict_failure(&applied, noun));
     }
+    let skipped_logs: Vec<_> = logs.iter().flat_map(Plan::skipped).collect();
+    if !skipped_logs.is_empty() && !args.dry_run && !args.only_missing {
+        return Err(existing_logs_failure(&applied, &skipped_logs));
+    }
     if format == Format::Plain {
-        let restored =
-            format!("restored {} from revision {source_revision}", counted(applied.done, noun));
-        let outcome = match (applied.done, difference.skipped()) {
+        let done = counts(applied.done, noun, applied.logs);
+        let restored = format!("restored {done} from revision {source_revision}");
+        let outcome = match (applied.done + applied.logs, difference.skipped()) {
             _ if args.dry_run && difference.writes() > 0 => {
                 format!("would {}", difference.summary(noun))
             }
@@ -184,34 +211,64 @@ fn apply(
     args: &LiveArgs,
     connect: &ConnectArgs,
     difference: &Difference,
+    logs: Option<&Plan>,
     positions: CopiedPositions,
     applied: &mut Applied,
     noun: &str,
 ) -> Result<(), Failure> {
     let result = block_on(async {
         let client = connect.cluster()?.client;
+        let (logs, mut bytes_max) = (logs.filter(|logs| logs.writes()), 0);
+        if let Some(logs) = logs {
+            bytes_max = connect.target()?.bulk_client(client.timeout()).value_bytes_max().await?;
+            logs.check(&client, bytes_max).await?;
+        }
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         if let Some(prefix) = &args.prefix {
             positions.advance(&client, prefix.as_bytes()).await?;
-            keys::apply(&client, difference.steps()?, applied).await
+            let mut steps = difference.steps()?;
+            keys::apply(&client, &mut steps, applied).await?;
+            let Some(logs) = logs else { return Ok(()) };
+            logs.apply(&client, bytes_max, &mut steps, applied).await
         } else {
             let bulk = connect.target()?.bulk_client(client.timeout());
             tree::apply(client, bulk, difference.steps()?, applied).await
         }
     });
     result.map_err(|failure| {
-        let (done, all) = (applied.done, counted(difference.writes(), noun));
+        let (done, logs) = (applied.done + applied.logs, difference.log_writes());
+        let all = counts(difference.writes() - logs, noun, logs);
         let message = format!("the restore stopped after {done} of {all}: {}", failure.message);
         let hint = failure.hint.iter().map(String::as_str).chain([RETRY_HINT]).collect::<Vec<_>>();
         Failure::new(failure.exit, message).hint(hint.join("; "))
     })
 }
 
+/// Counts keys or znodes, and logs if there are any.
+fn counts(count: u64, noun: &str, logs: u64) -> String {
+    match logs {
+        0 => counted(count, noun),
+        _ => format!("{} and {}", counted(count, noun), counted(logs, "log")),
+    }
+}
+
+fn existing_logs_failure(applied: &Applied, skipped: &[&Bytes]) -> Failure {
+    let names: Vec<_> = skipped.iter().take(CONFLICTS_NAMED_MAX).map(|it| escaped(it)).collect();
+    let message = format!(
+        "restored {}, but skipped {} with other contents in the cluster, including `{}`",
+        counts(applied.done, "key", applied.logs),
+        counted(skipped.len(), "log"),
+        names.join("`, `")
+    );
+    Failure::new(Exit::ConditionFalse, message)
+        .hint("--replace-logs replaces such logs as a whole, and discards their newer messages")
+}
+
 fn size_failure(applied: &Applied) -> Failure {
     let names: Vec<_> = applied.too_large.iter().map(|name| escaped(name)).collect();
     let message = format!(
         "restored {}, but these exceed the cluster's size limit: `{}`",
-        counted(applied.done, "key"),
+        counts(applied.done, "key", applied.logs),
         names.join("`, `")
     );
     Failure::failed(message).hint("raise --value-bytes-max on all nodes, and run the command again")
@@ -222,7 +279,7 @@ fn conflict_failure(applied: &Applied, noun: &str) -> Failure {
     let message = format!(
         "restored {}, but left out {} that other clients changed after the comparison, \
          including `{}`",
-        counted(applied.done, noun),
+        counts(applied.done, noun, applied.logs),
         applied.conflicts,
         names.join("`, `")
     );

@@ -5,6 +5,7 @@
 
 use std::env;
 
+use bytes::Bytes;
 use client::{Client, Condition, Error, Expect, Operation, Session};
 use ctl::access::ReservedKeys;
 use ctl::connect::{ConnectArgs, block_on, escaped, needs_upgrade};
@@ -31,6 +32,7 @@ use crate::import::{
 };
 use crate::interrupt::{Interrupts, Stage, with_restart_hint};
 use crate::live::{self, LiveArgs};
+use crate::logs::{self, LogDecoder, LogRestorer, Part};
 use crate::point::{PointArgs, Wanted};
 use crate::progress::Progress;
 use crate::scratch::Scratch;
@@ -65,7 +67,9 @@ The cluster serves no data until the restore has finished. After an interruption
 again with --restart.
 
 With --into-live, the command first shows the difference: + creates, ~ overwrites, - deletes, and ! \
-is skipped. A key that another client changes in the meantime is left alone and reported.";
+is skipped. A key that another client changes in the meantime is left alone and reported. \
+--prefix also selects whole logs by name. An existing log is skipped, unless --replace-logs is \
+given.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -73,10 +77,11 @@ Examples:
   holdfast backup restore s3://backups/prod --endpoints new-1:7400
   holdfast backup restore s3://backups/prod --at 2026-03-14T09:26:53Z
   holdfast backup restore s3://backups/prod --at '15m ago' --prefix app/ --into-live
+  holdfast backup restore monday.hfb --prefix orders --into-live --replace-logs
   holdfast backup restore monday.hfb --znode /app --into-live --dry-run
 
-Exit codes: 1 if the data is corrupt or the point is not restorable, 4 if the cluster is not empty \
-or other clients interfered.";
+Exit codes: 1 if the data is corrupt or the point is not restorable, 4 if the cluster is not \
+empty, an existing log was skipped, or other clients interfered.";
 
 /// Restore into an empty cluster, or put a range back into a running one
 #[derive(Debug, clap::Args)]
@@ -92,7 +97,7 @@ pub(crate) struct Args {
     /// Do not restore users, roles and tokens
     #[arg(long)]
     without_users: bool,
-    /// Delete all keys, leases and znodes of an unfinished restore or import, and start again
+    /// Delete all keys, logs, leases and znodes of an unfinished restore or import, and start again
     #[arg(long)]
     restart: bool,
     #[command(flatten)]
@@ -169,16 +174,17 @@ fn restore(
     let source_revision = reader.header().revision;
     let restored = block_on(async {
         let client = importer_client(&args.connect)?;
-        let mut keys = None;
+        let (mut keys, mut log) = (None, None);
         if source.is_repeatable() {
             // Verify a regular file in a first pass, so that no key is restored from a corrupt
             // backup.
-            keys = Some(check(source, reader, &args.connect).await?);
+            let checked = check(source, reader, &args.connect).await?;
+            (keys, log) = (Some(checked.keys), checked.log);
             reader = source.reader()?;
         }
         let header = *reader.header();
         let first_counter = args.counters.first_counter(reached.unwrap_or(header.reached()))?;
-        let mut puts = Restorer::begin(args, &client, header.has_tree, interrupts).await?;
+        let mut puts = Restorer::begin(args, &client, header.has_tree, log, interrupts).await?;
         // The revision rises only now. Once it is above their zxids, only the marker keeps the
         // ZooKeeper clients of the old cluster away from the incomplete tree.
         let written = async {
@@ -199,7 +205,8 @@ fn restore(
             output.line(&format!("restored {}", format_counts(totals, reserved_keys)))?
         }
         Format::Json => output.json(&json!({
-            "keys": totals.keys,
+            "keys": totals.keys - totals.log_keys,
+            "logs": totals.logs,
             "bytes": totals.bytes,
             "leases": totals.leases,
             "znodes": totals.znodes,
@@ -210,20 +217,31 @@ fn restore(
     Ok(Exit::Done)
 }
 
-/// Validates a backup, checks that the cluster accepts its largest value and its largest znode, and
-/// counts its keys.
+/// Validates a backup, checks that the cluster accepts its largest value, batch and znode.
 async fn check(
     source: &Source,
     mut reader: Reader<Input>,
     connect: &ConnectArgs,
-) -> Result<u64, Failure> {
+) -> Result<Checked, Failure> {
     let progress = Progress::new("checked", None);
+    let (mut decoder, mut log, mut largest_batch) =
+        (LogDecoder::default(), None, (0, Bytes::new()));
     let (mut done, mut largest) = (Totals::default(), KeyRecord::default());
     let (mut tree, mut largest_znode) = (TreeRestorer::default(), None);
     while let Some(block) = reader.next().map_err(|error| source.failure(&error))? {
         for record in block {
             match record {
                 Record::Lease(_) => {}
+                Record::Key(record) if done.is_log_key(&record.key) => {
+                    done.add_key(&record);
+                    match decoder.decode(&record.key, &record.value)? {
+                        Some((name, Part::Batch(batch))) => {
+                            largest_batch = largest_batch.max((batch.bytes.len(), name));
+                        }
+                        Some((name, Part::Head(head))) if !head.is_restoring => log = Some(name),
+                        _ => {}
+                    }
+                }
                 Record::Key(record) => {
                     done.add_key(&record);
                     if limit_needed(&record) > limit_needed(&largest) {
@@ -240,20 +258,24 @@ async fn check(
         }
         progress.show(done);
     }
+    decoder.finish()?;
+    let checked = Checked { keys: done.keys, log };
     let limit = match connect.target()?.bulk_client(connect.timeout).value_bytes_max().await {
-        Err(error) if needs_upgrade(&error) => return Ok(done.keys),
+        Err(error) if needs_upgrade(&error) => return Ok(checked),
         limit => limit?,
     };
     let problem = if limit_needed(&largest) > limit {
         let (key, bytes) = (escaped(&largest.key), limit_needed(&largest));
         let what = if largest.expires_ms == 0 { "the value of" } else { "with its TTL," };
         format!("{what} key `{key}` has {bytes} bytes, but the cluster's limit is {limit}")
+    } else if largest_batch.0 > limit {
+        logs::oversized_batch(&largest_batch.1, largest_batch.0, limit)
     } else if let Some(znode) = largest_znode
         && let Some(problem) = znode_problem(&znode, limit)
     {
         format!("znode `{}` does not fit: {problem}", escaped(znode.to_ref().path()))
     } else {
-        return Ok(done.keys);
+        return Ok(checked);
     };
     Err(Failure::failed(format!("{problem}; nothing was restored"))
         .hint("raise --value-bytes-max on all nodes"))
@@ -272,6 +294,11 @@ async fn check_target(args: &Args, client: &Client) -> Result<Option<ImportTarge
         || target.has_only_agent_locks().await? && target.count_znodes().await? == 0
     {
         return Ok(Some(target));
+    }
+    if let logs @ 1.. = target.count_logs().await? {
+        return Err(
+            not_empty(client, &format!("the cluster holds {}", counted(logs, "log"))).await?
+        );
     }
     // A bump to 0 raises no counter. It waits until the cluster has formed, and fails if the
     // cluster is in use, so that such a cluster never gets an import marker.
@@ -331,13 +358,18 @@ async fn bump_revision(client: &Client, number: u64) -> Result<u64, Failure> {
             0 => rejection.message.clone(),
             znodes => format!("the cluster holds {}", counted(znodes, "znode")),
         };
-        // Clients may have written since an earlier release left its marker.
-        let is_unused = Unfinished::visible(client, 0).await?.is_some_and(Unfinished::is_blocking);
-        let hint = if is_unused { UNFINISHED_HINT } else { NOT_EMPTY_HINT };
-        let message = format!("{contents}; a backup can be restored only into an empty cluster");
-        return Err(Failure::new(Exit::ConditionFalse, message).hint(hint));
+        return Err(not_empty(client, &contents).await?);
     }
     Err(error.into())
+}
+
+/// Returns the failure for a cluster that is in use. `contents` says what it holds.
+async fn not_empty(client: &Client, contents: &str) -> client::Result<Failure> {
+    // Clients may have written since an earlier release left its marker.
+    let is_unused = Unfinished::visible(client, 0).await?.is_some_and(Unfinished::is_blocking);
+    let hint = if is_unused { UNFINISHED_HINT } else { NOT_EMPTY_HINT };
+    let message = format!("{contents}; a backup can be restored only into an empty cluster");
+    Ok(Failure::new(Exit::ConditionFalse, message).hint(hint))
 }
 
 fn is_cluster_forming(error: &Error) -> bool {
@@ -350,7 +382,7 @@ async fn put_all(
     puts: &mut Restorer,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let mut tree = TreeRestorer::default();
+    let (mut tree, mut decoder) = (TreeRestorer::default(), LogDecoder::default());
     let (mut blocks, mut reserved, mut quotas) = (read_ahead(reader), Vec::new(), Vec::new());
     while let Some(block) = blocks.recv().await {
         let block = match block {
@@ -365,6 +397,12 @@ async fn put_all(
         for record in block {
             match record {
                 Record::Lease(lease) => puts.add_lease(lease)?,
+                Record::Key(record) if puts.done.is_log_key(&record.key) => {
+                    puts.done.add_key(&record);
+                    if let Some((log, part)) = decoder.decode(&record.key, &record.value)? {
+                        puts.logs.push(log, part, false).await?;
+                    }
+                }
                 Record::Key(record) if *record.key < *RESERVED_KEYS => puts.put(record).await?,
                 // An earlier release may have saved an import marker, which would replace ours.
                 Record::Key(record) if record.key == marker_key() => {
@@ -385,6 +423,8 @@ async fn put_all(
         }
         progress.show(puts.done);
     }
+    decoder.finish()?;
+    puts.finish_logs().await?;
     puts.flush().await?;
     if let Some(importer) = &mut puts.importer {
         tree.finish(importer).await?;
@@ -419,6 +459,7 @@ struct Restorer {
     /// the cluster's release has no imports.
     importer: Option<Importer>,
     leases: Vec<LeaseRecord>,
+    logs: LogRestorer,
     in_flight: JoinSet<Result<PutDone, Failure>>,
     bytes: usize,
     done: Totals,
@@ -430,6 +471,13 @@ struct Restorer {
     users_note: Option<String>,
     /// The highest revision seen in a response.
     revision: u64,
+}
+
+/// What the first pass has found in a backup.
+struct Checked {
+    keys: u64,
+    /// The name of one of the logs.
+    log: Option<Bytes>,
 }
 
 struct PutDone {
@@ -446,14 +494,19 @@ struct Restored {
 }
 
 impl Restorer {
-    /// Checks and marks the cluster.
+    /// Checks and marks the cluster. `log` names a log of the backup, if one is known.
     async fn begin(
         args: &Args,
         client: &Client,
         has_tree: bool,
+        log: Option<Bytes>,
         interrupts: &Interrupts,
     ) -> Result<Restorer, Failure> {
         let target = check_target(args, client).await?;
+        if let Some(log) = log {
+            logs::require_support(client, &log).await?;
+        }
+        let bytes_max = target.as_ref().map_or(usize::MAX, ImportTarget::value_bytes_max);
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
         let clock = ClusterClock::read(&client).await?;
@@ -476,6 +529,7 @@ impl Restorer {
         let (in_flight, done) = (JoinSet::new(), Totals::default());
         Ok(Restorer {
             interrupts: interrupts.clone(),
+            logs: LogRestorer::new(session.clone(), bytes_max),
             session,
             clock,
             importer,
@@ -558,6 +612,13 @@ impl Restorer {
             })
         });
         Ok(())
+    }
+
+    async fn finish_logs(&mut self) -> Result<(), Failure> {
+        self.logs.finish().await?;
+        let Some(log) = self.logs.outcome.existing.first() else { return Ok(()) };
+        let message = format!("another client created log `{}` during the restore", escaped(log));
+        Err(Failure::new(Exit::ConditionFalse, message))
     }
 
     /// Restores the quotas, each with the reserved key that defines it. They precede the users,
@@ -644,7 +705,10 @@ fn needs_imports() -> Failure {
 }
 
 fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
-    let keys = counted(done.keys, "key");
+    let mut keys = counted(done.keys - done.log_keys, "key");
+    if done.logs > 0 {
+        keys = format!("{keys} and {}", counted(done.logs, "log"));
+    }
     let message = format!("the restore failed after about {keys}: {}", failure.message);
     with_restart_hint(Failure { message, ..failure })
 }

@@ -1,4 +1,4 @@
-//! `holdfast backup save`: writes all keys, leases and znodes at one revision to a file, an
+//! `holdfast backup save`: writes all keys, logs, leases and znodes at one revision to a file, an
 //! object or a stream.
 
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use state::RESERVED_KEYS;
 use support::clock::Clock;
 
+use crate::fold::is_excluded;
 use crate::format::{Header, KeyRecord, LeaseRecord, Record, Totals, Writer};
 use crate::import::Unfinished;
 use crate::progress::Progress;
@@ -47,7 +48,8 @@ pub(crate) struct Args {
 /// What [`save`] leaves out and shows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SaveOptions<'a> {
-    /// The prefixes of the keys to leave out. They do not apply to users, roles and znodes.
+    /// The prefixes of the keys and logs to leave out. They do not apply to users, roles and
+    /// znodes.
     pub(crate) exclude: &'a [Bytes],
     /// Whether to show a progress line on a terminal.
     pub(crate) show_progress: bool,
@@ -104,11 +106,12 @@ pub(crate) async fn save(
     if let Some(unfinished) = Unfinished::visible(client, 0).await? {
         return Err(unfinished.refuse_backup());
     }
-    let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
+    // Only a range with exactly this end includes the keys that store logs.
+    let range = KeyRange::between(Bytes::new(), RESERVED_KEYS);
+    let keys = client.count(0, range.clone()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
     let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
-    let end = Some(Bytes::from_static(RESERVED_KEYS));
-    let mut pages = retrying.pages(Scan::new(KeyRange { start: Bytes::new(), end }));
+    let mut pages = retrying.pages(Scan::new(range));
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
     let unfinished = Unfinished::visible(&retrying, revision).await;
@@ -140,7 +143,7 @@ pub(crate) async fn save(
         writer.push(&record).map_err(cannot_write)?;
     }
     while let Some(RangePage { mut items, .. }) = page {
-        items.retain(|item| !options.exclude.iter().any(|prefix| item.key.starts_with(prefix)));
+        items.retain(|item| !is_excluded(options.exclude, &item.key));
         push(&mut writer, items, &lease_ids).map_err(cannot_write)?;
         progress.show(writer.totals());
         page = pages.next().await.map_err(|error| scan_failure(revision, error))?;

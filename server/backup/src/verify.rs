@@ -54,11 +54,12 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let header = reader.header();
     let znodes =
         if header.has_tree { counted(totals.znodes, "znode") + ", " } else { String::new() };
+    let logs = if totals.logs > 0 { counted(totals.logs, "log") + ", " } else { String::new() };
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain => output.line(&format!(
-            "{}, {}, {znodes}revision {}, cluster {:032x}, saved at {}",
-            counted(totals.keys, "key"),
+            "{}, {}, {logs}{znodes}revision {}, cluster {:032x}, saved at {}",
+            counted(totals.keys - totals.log_keys, "key"),
             counted(totals.bytes, "byte"),
             header.revision,
             header.cluster,

@@ -6,6 +6,7 @@
 //!
 //! The file holds no history, and marks its revision as compacted.
 
+use std::future::ready;
 use std::mem;
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use etcd_auth::{AuthStore, Catalog, Password};
 use prost::Message;
 use protocol::{Filter, KeyRange, LeaseStatus, RangeItem, Scan};
-use state::{Grant, RESERVED_KEYS, Record, ResourceKind, Verb};
+use state::{Grant, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Verb};
 
 use self::histogram::Histogram;
 use self::leases::LeaseTable;
@@ -39,6 +40,11 @@ pub trait Source {
 
     /// Lists all leases, including ended leases to which a readable revision refers.
     fn leases(&mut self) -> impl Future<Output = Result<Vec<LeaseStatus>, Self::Error>>;
+
+    /// Returns the current counter of record positions and fencing tokens, or 0 if it is unknown.
+    fn counter(&mut self) -> impl Future<Output = Result<u64, Self::Error>> {
+        ready(Ok(0))
+    }
 }
 
 /// One page of a scan.
@@ -99,6 +105,8 @@ pub struct Export<S> {
     source: S,
     window_bytes: usize,
     summary: ExportSummary,
+    /// The keys that the file has.
+    range: KeyRange,
     leases: LeaseTable,
     histogram: Histogram,
     stage: Stage,
@@ -144,8 +152,14 @@ impl ExportSummary {
 impl<S: Source> Export<S> {
     /// Chooses the current revision, and reads all keys once to measure the file.
     pub async fn begin(mut source: S, options: ExportOptions) -> Result<Export<S>, S::Error> {
-        let first = Scan { limit: 1, keys_only: true, ..application_keys(0) };
-        let revision = source.scan(first).await?.revision;
+        let logs = Scan::new(KeyRange::between(LOG_KEYS, RESERVED_KEYS));
+        let ScanPage { revision, items, .. } =
+            source.scan(Scan { limit: 1, keys_only: true, ..logs }).await?;
+        // Without the root key, the keys in the range of logs belong to an application.
+        let has_logs = items.first().is_some_and(|item| *item.key == *LOG_KEYS);
+        let range =
+            KeyRange::between(Bytes::new(), if has_logs { LOG_KEYS } else { RESERVED_KEYS });
+        let counter = source.counter().await?;
         // The lease list covers `revision` as long as that revision is readable, which the scans
         // that follow confirm.
         let mut leases = LeaseTable::new(source.leases().await?, options.now_ms);
@@ -156,7 +170,7 @@ impl<S: Source> Export<S> {
         let mut keys_size = BucketSize::default();
         // Reserve space for the record that `finish_keys` may add.
         keys_size.add(RevisionKey::BYTES + 1, 0);
-        let mut scan = Some(application_keys(revision));
+        let mut scan = Some(Scan { revision, ..Scan::new(range.clone()) });
         while let Some(items) = next_page(&mut source, &mut scan).await? {
             for item in items {
                 let Some(record) = leases.convert(item) else {
@@ -171,10 +185,16 @@ impl<S: Source> Export<S> {
         }
 
         let exported_leases = leases.exported();
+        let omissions = match (summary.omissions(), has_logs) {
+            (Some(others), true) => Some(format!("all logs, {others}")),
+            (None, true) => Some("all logs".to_owned()),
+            (others, false) => others,
+        };
         let writer = buckets::begin(
             revision,
+            counter,
             options.storage_version,
-            summary.omissions(),
+            omissions,
             &exported_leases,
             &auth_store,
             keys_size,
@@ -185,6 +205,7 @@ impl<S: Source> Export<S> {
             source,
             window_bytes: options.window_bytes,
             summary,
+            range,
             leases,
             histogram,
             stage: Stage::Keys,
@@ -198,6 +219,11 @@ impl<S: Source> Export<S> {
     /// Describes the complete file.
     pub fn summary(&self) -> &ExportSummary {
         &self.summary
+    }
+
+    /// Returns whether the cluster has logs, which the file omits.
+    pub fn omits_logs(&self) -> bool {
+        self.range.end.as_deref() == Some(LOG_KEYS)
     }
 
     /// Returns the next piece of the file, or `None` at its end. The last piece is the digest.
@@ -253,7 +279,8 @@ impl<S: Source> Export<S> {
             ..Filter::default()
         };
         self.window.restart_after(last);
-        let mut scan = Some(Scan { filter, ..application_keys(self.summary.revision) });
+        let revision = self.summary.revision;
+        let mut scan = Some(Scan { revision, filter, ..Scan::new(self.range.clone()) });
         while let Some(items) = next_page(&mut self.source, &mut scan).await? {
             for record in items.into_iter().filter_map(|item| self.leases.convert(item)) {
                 self.window.offer(&record);
@@ -274,11 +301,6 @@ impl<S: Source> Export<S> {
         self.writer.finish_bucket(schema::KEYS);
         self.stage = Stage::TrailingPages;
     }
-}
-
-/// Returns a scan of all keys except the reserved keys, which store users and roles.
-fn application_keys(revision: u64) -> Scan {
-    Scan { revision, ..Scan::new(KeyRange::between(Bytes::new(), RESERVED_KEYS)) }
 }
 
 /// Reads one page and advances `scan`, which becomes `None` after the last page.

@@ -91,6 +91,12 @@ impl<R: Read + Seek> Snapshot<R> {
         Ok(text.map(|text| String::from_utf8_lossy(text).into_owned()))
     }
 
+    /// Returns the counter of record positions of the holdfast cluster that wrote this file, or 0.
+    pub fn counter(&mut self) -> Result<u64, SnapshotError> {
+        let Some(value) = self.get(schema::META, schema::COUNTER)? else { return Ok(0) };
+        schema::from_big_endian(&value).ok_or(malformed(schema::META))
+    }
+
     /// Reads all leases.
     pub fn leases(&mut self) -> Result<Vec<Lease>, SnapshotError> {
         self.decode_all(schema::LEASES, |value| Lease::decode(value).ok())

@@ -30,6 +30,8 @@ pub(crate) const SCHEDULED_COMPACTION: &str = "scheduledCompactRev";
 pub(crate) const STORAGE_VERSION_KEY: &str = "storageVersion";
 /// holdfast's own key in the `meta` bucket, which etcd ignores.
 pub(crate) const OMISSIONS: &str = "holdfastOmissions";
+/// holdfast's counter of record positions in the `meta` bucket, if it exceeds the revision.
+pub(crate) const COUNTER: &str = "holdfastCounter";
 
 /// A lease as etcd stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use backup::{Progress, RETRY_TIMEOUT, Target, Unfinished};
+use backup::{Progress, RETRY_TIMEOUT, Target, Unfinished, count_logs};
 use clap::Subcommand;
 use client::{BulkClient, Client, KeyRange, Scan};
 use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
@@ -25,8 +25,8 @@ Writes all keys at one revision as an etcd snapshot file, with their revisions, 
 roles. `etcdutl snapshot restore` of etcd 3.6 or later creates an etcd data directory from the \
 file, and `holdfast import etcd` reads it, too.
 
-A key with a TTL gets a lease. Locks, znodes, the ephemeral keys of native sessions, tokens and \
-permissions on locks are omitted. etcd verifies only passwords that were set through the etcd API; the other users need a new password.
+A key with a TTL gets a lease. Logs, locks, znodes, the ephemeral keys of native sessions, tokens \
+and permissions on locks are omitted. etcd verifies only passwords that were set through the etcd API; the other users need a new password.
 
 If FILE is `-`, the snapshot is written to stdout.";
 
@@ -73,18 +73,23 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     args.connect.target()?;
     let target = Target::open(&args.file, args.force)?;
     let is_file = target.is_file();
-    let summary = match target.fill(async |target| export(args, target).await)? {
+    let (summary, logs) = match target.fill(async |target| export(args, target).await)? {
         ControlFlow::Continue(summary) => summary,
         ControlFlow::Break(exit) => return Ok(exit),
     };
     warn_of_losses(&summary);
+    if logs > 0 {
+        let logs = counted(logs, "log");
+        notice(&format!("warning: the file omits {logs}; `holdfast backup save` includes logs"));
+    }
     if is_file {
-        report(&summary, args.output.format)?;
+        report(&summary, logs, args.output.format)?;
     }
     Ok(Exit::Done)
 }
 
-async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, Failure> {
+/// Writes the file. Returns its summary, and the number of logs that it omits.
+async fn export(args: &EtcdArgs, target: &mut Target) -> Result<(ExportSummary, u64), Failure> {
     let client = args.connect.cluster()?.client;
     // The first reads have the user's `--timeout`, so that a cluster without a quorum fails the
     // command before the longer timeout of the scans.
@@ -111,13 +116,14 @@ async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, F
     let keys = counted(keys, "key");
     progress.show_text(&keys);
     let mut export = Export::begin(cluster, options).await?;
+    let logs = if export.omits_logs() { count_logs(&client).await.map_err(explain)? } else { 0 };
     let (mut written, total) = (0, export.summary().file_bytes);
     while let Some(piece) = export.next().await? {
         target.write_all(&piece).map_err(target.failure())?;
         written += piece.len();
         progress.show_text(&format!("{keys}, {} of {} MiB", written >> 20, total >> 20));
     }
-    Ok(export.summary().clone())
+    Ok((export.summary().clone(), logs))
 }
 
 /// The cluster to export.
@@ -143,6 +149,12 @@ impl Source for Cluster {
             Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
             leases => leases.map_err(explain),
         }
+    }
+
+    async fn counter(&mut self) -> Result<u64, Failure> {
+        let response = self.client.call(Request::Figures).await.map_err(explain)?;
+        let Response::Figures(figures) = response else { return Err(unexpected(&response)) };
+        Ok(figures.iter().find(|it| it.name == "fencing_token").map_or(0, |it| it.value))
     }
 }
 
@@ -182,7 +194,7 @@ fn warn_of_losses(summary: &ExportSummary) {
     }
 }
 
-fn report(summary: &ExportSummary, format: Format) -> Result<bool, Failure> {
+fn report(summary: &ExportSummary, logs: u64, format: Format) -> Result<bool, Failure> {
     let ExportSummary { revision, keys, leases, users, roles, file_bytes, .. } = summary;
     match format {
         Format::Plain => Output::stdout().line(&format!(
@@ -200,6 +212,7 @@ fn report(summary: &ExportSummary, format: Format) -> Result<bool, Failure> {
             "roles": roles,
             "file_bytes": file_bytes,
             "omitted_keys": summary.omitted_keys,
+            "omitted_logs": logs,
             "omitted_znodes": summary.omitted_znodes,
             "omitted_tokens": summary.omitted_tokens,
             "omitted_permissions": summary.omitted_permissions,

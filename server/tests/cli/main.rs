@@ -28,6 +28,8 @@ mod json;
 mod keys;
 mod lock;
 mod locks;
+mod log;
+mod log_restore;
 mod migrate;
 mod offline;
 mod process_1;

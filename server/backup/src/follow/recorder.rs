@@ -20,6 +20,7 @@ use super::leases::Leases;
 use super::spool::Sealed;
 use super::znodes;
 use crate::catalog::ChangeFile;
+use crate::fold::is_excluded;
 use crate::format::KeyRecord;
 use crate::format::changes::{Change, ChangeHeader, ChangeWriter, Stamp};
 use crate::import::marker_key;
@@ -67,6 +68,7 @@ impl Feed {
 
     pub(super) fn range(self) -> KeyRange {
         match self {
+            // Only a range with exactly this end includes the keys that store logs.
             Feed::Keys => KeyRange::between(Bytes::new(), RESERVED_KEYS),
             Feed::Users => KeyRange::between(RESERVED_KEYS, znode::keys::PREFIX),
             Feed::Tree => KeyRange::from(znode::keys::PREFIX),
@@ -191,7 +193,7 @@ impl Recorder {
 
     fn write_keys(&mut self, feed: Feed, revision: u64) {
         while let Some(Event { user, key, item, .. }) = self.take_event(feed, revision) {
-            if feed == Feed::Keys && self.excluded.iter().any(|prefix| key.starts_with(prefix)) {
+            if feed == Feed::Keys && is_excluded(&self.excluded, &key) {
                 continue;
             }
             self.begin(revision, user);

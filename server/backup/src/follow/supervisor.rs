@@ -203,7 +203,9 @@ impl Supervisor {
         }
         let keys =
             self.client.range_keys(KeyRange::between(Bytes::new(), RESERVED_KEYS), 1).await?;
-        let has_data = !keys.items.is_empty() || count_znodes(&self.client).await? > 0;
+        let has_data = !keys.items.is_empty()
+            || crate::logs::has_log_keys(&self.client).await?
+            || count_znodes(&self.client).await? > 0;
         Ok(has_data && is_finished().await?)
     }
 

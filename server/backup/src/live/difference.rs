@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::future::ready;
 
 use bytes::Bytes;
+use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::{Escaping, Format, ListFormat, Listing, notice};
 use ctl::signals::{Signals, exit_of};
@@ -21,9 +22,9 @@ use crate::source::{Input, Source};
 /// The number of steps that plain output shows without `--dry-run`, besides overwrites and deletes.
 const LINES_MAX: u64 = 50;
 /// The number of conflicting keys or paths that the error names.
-const CONFLICTS_NAMED_MAX: usize = 5;
+pub(super) const CONFLICTS_NAMED_MAX: usize = 5;
 
-/// What the restore does about one key or znode.
+/// What the restore does about one key, znode or log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Create,
@@ -37,12 +38,16 @@ pub(super) enum Kind {
     Owned,
     /// Left alone, because the znode exists with other data.
     Modified,
+    CreateLog,
+    ReplaceLog,
+    /// Left alone, because the log exists and differs.
+    LogExists,
 }
 
 /// One element of the difference.
 pub(super) struct Step {
     pub(super) kind: Kind,
-    /// The key or the path.
+    /// The key, the path or the log's name.
     pub(super) name: Bytes,
     /// The key's mod revision in the comparison, or 0 if it was absent.
     pub(super) seen: u64,
@@ -72,7 +77,8 @@ pub(super) struct Difference {
     counts: [u64; Kind::ALL.len()],
 }
 
-/// The steps of a difference that write. They end with an error if the user interrupts the command.
+/// The steps of a difference that write a key or a znode. They end with an error if the user
+/// interrupts the command.
 pub(super) struct Steps<'a> {
     difference: &'a Difference,
     entries: Entries,
@@ -84,7 +90,9 @@ pub(super) struct Steps<'a> {
 /// The outcome of the writes so far.
 #[derive(Default)]
 pub(super) struct Applied {
+    /// The number of keys or znodes that were written.
     pub(super) done: u64,
+    pub(super) logs: u64,
     pub(super) conflicts: u64,
     pub(super) first_conflicts: Vec<Bytes>,
     /// The keys whose conditional write exceeds the cluster's size limit.
@@ -92,7 +100,7 @@ pub(super) struct Applied {
 }
 
 impl Kind {
-    const ALL: [Kind; 7] = [
+    const ALL: [Kind; 10] = [
         Kind::Create,
         Kind::Overwrite,
         Kind::Delete,
@@ -100,10 +108,17 @@ impl Kind {
         Kind::Expired,
         Kind::Owned,
         Kind::Modified,
+        Kind::CreateLog,
+        Kind::ReplaceLog,
+        Kind::LogExists,
     ];
 
     fn writes(self) -> bool {
-        !matches!(self, Kind::Expired | Kind::Owned | Kind::Modified)
+        !matches!(self, Kind::Expired | Kind::Owned | Kind::Modified | Kind::LogExists)
+    }
+
+    fn is_log(self) -> bool {
+        matches!(self, Kind::CreateLog | Kind::ReplaceLog | Kind::LogExists)
     }
 
     /// Returns the name in JSON, and the text before and after a key in plain output.
@@ -116,6 +131,9 @@ impl Kind {
             Kind::Expired => ("skip_expired", "! ", " (skipped: its TTL or lease has ended)"),
             Kind::Owned => ("skip_owned", "! ", " (skipped: a session or a lease owns it)"),
             Kind::Modified => ("skip_modified", "! ", " (skipped: it was written since)"),
+            Kind::CreateLog => ("create_log", "+ ", " (log)"),
+            Kind::ReplaceLog => ("replace_log", "~ ", " (the whole log)"),
+            Kind::LogExists => ("skip_log", "! ", " (skipped: the log exists and differs)"),
         }
     }
 }
@@ -180,18 +198,26 @@ impl Difference {
         Kind::ALL.into_iter().filter(|kind| kind.writes()).map(|kind| self.count(kind)).sum()
     }
 
+    /// The number of steps that write a log.
+    pub(super) fn log_writes(&self) -> u64 {
+        self.count(Kind::CreateLog) + self.count(Kind::ReplaceLog)
+    }
+
     /// Counts the steps of each kind in words, such as `create 2 keys, skip 1 key`.
     pub(super) fn summary(&self, noun: &str) -> String {
         let parts = [
-            ("create", self.count(Kind::Create)),
-            ("overwrite", self.count(Kind::Overwrite)),
-            ("delete", self.count(Kind::Delete)),
-            ("raise the sequence number of", self.count(Kind::RaiseCounter)),
-            ("skip", self.skipped()),
+            ("create", self.count(Kind::Create), noun),
+            ("overwrite", self.count(Kind::Overwrite), noun),
+            ("delete", self.count(Kind::Delete), noun),
+            ("raise the sequence number of", self.count(Kind::RaiseCounter), noun),
+            ("skip", self.skipped() - self.count(Kind::LogExists), noun),
+            ("create", self.count(Kind::CreateLog), "log"),
+            ("replace", self.count(Kind::ReplaceLog), "log"),
+            ("skip", self.count(Kind::LogExists), "log"),
         ];
-        let parts = parts.into_iter().filter(|(_, count)| *count > 0);
+        let parts = parts.into_iter().filter(|(_, count, _)| *count > 0);
         parts
-            .map(|(verb, count)| format!("{verb} {}", counted(count, noun)))
+            .map(|(verb, count, noun)| format!("{verb} {}", counted(count, noun)))
             .collect::<Vec<_>>()
             .join(", ")
     }
@@ -224,7 +250,7 @@ impl Difference {
         let (mut entries, mut hidden) = (self.entries()?, 0_u64);
         while let Some(step) = self.read(&mut entries)? {
             match (step.kind, lines_left) {
-                (Kind::Overwrite | Kind::Delete, _) => {}
+                (Kind::Overwrite | Kind::Delete | Kind::ReplaceLog, _) => {}
                 (_, 0) => {
                     hidden += 1;
                     continue;
@@ -246,9 +272,9 @@ impl Difference {
         Ok(Steps { difference: self, entries, signals, progress, taken: 0 })
     }
 
-    /// Returns whether the difference overwrites or deletes a key.
+    /// Returns whether the difference overwrites or deletes a key, or replaces a log.
     pub(super) fn destroys_data(&self) -> bool {
-        self.count(Kind::Overwrite) + self.count(Kind::Delete) > 0
+        self.count(Kind::Overwrite) + self.count(Kind::Delete) + self.count(Kind::ReplaceLog) > 0
     }
 
     fn count(&self, kind: Kind) -> u64 {
@@ -273,20 +299,30 @@ impl Difference {
 
 impl Steps<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<Step>, Failure> {
-        tokio::select! {
-            biased;
-            signal = self.signals.next() => {
-                return Err(Failure::new(exit_of(signal.as_raw()), "interrupted by a signal"));
-            }
-            () = ready(()) => {}
-        }
+        self.check_signals().await?;
         self.progress.show_text(&format!("{} of {}", self.taken, self.difference.writes()));
         self.taken += 1;
         loop {
             let step = self.difference.read(&mut self.entries)?;
-            if step.as_ref().is_none_or(|step| step.kind.writes()) {
+            if step.as_ref().is_none_or(|step| step.kind.writes() && !step.kind.is_log()) {
                 return Ok(step);
             }
+        }
+    }
+
+    /// Shows that the log `name` is being written.
+    pub(super) async fn continue_log(&mut self, name: &[u8]) -> Result<(), Failure> {
+        self.progress.show_text(&format!("up to log `{}`", escaped(name)));
+        self.check_signals().await
+    }
+
+    async fn check_signals(&mut self) -> Result<(), Failure> {
+        tokio::select! {
+            biased;
+            signal = self.signals.next() => {
+                Err(Failure::new(exit_of(signal.as_raw()), "interrupted by a signal"))
+            }
+            () = ready(()) => Ok(()),
         }
     }
 }

@@ -12,10 +12,11 @@ use ctl::connect::ConnectArgs;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use protocol::ErrorCode;
-use state::RESERVED_KEYS;
+use state::LOG_KEYS;
 use tokio::task::JoinSet;
 
 use super::difference::{Applied, Backup, Kind, Recorder, Step, Steps};
+use super::logs::Collector;
 use crate::cluster_clock::ClusterClock;
 use crate::fold::Excluded;
 use crate::format::changes::Change;
@@ -53,23 +54,27 @@ struct Written {
 
 impl Scope<'_> {
     fn contains(&self, key: &[u8]) -> bool {
-        key.starts_with(&self.prefix) && key < RESERVED_KEYS && !self.excluded.contains(key)
+        key.starts_with(&self.prefix) && key < LOG_KEYS && !self.excluded.contains(key)
     }
 }
 
 /// Records the difference between the backup and the cluster, and returns the positions of the
-/// backup's records in `scope`.
+/// backup's records in `scope`. Passes the keys that store logs to `logs`.
 pub(super) async fn compare(
     connect: &ConnectArgs,
     scope: &Scope<'_>,
     backup: &mut Backup<'_>,
+    logs: &mut Collector<'_>,
     recorder: &mut Recorder,
 ) -> Result<CopiedPositions, Failure> {
-    let in_scope = |record| match record {
-        Record::Key(record) if scope.contains(&record.key) => Some(record),
+    let mut in_scope = |record| match record {
+        Record::Key(record) if scope.contains(&record.key) => Some(Ok(record)),
+        Record::Key(record) if record.key.starts_with(LOG_KEYS) => {
+            logs.push(&record).err().map(Err)
+        }
         Record::Key(_) | Record::Lease(_) | Record::Acl(_) | Record::Znode(_) => None,
     };
-    let mut next = backup.find(in_scope)?;
+    let mut next = backup.find(&mut in_scope)?.transpose()?;
     let client = connect.cluster()?.client;
     let clock = ClusterClock::read(&client).await?;
     let pages = client.pages(Scan::new(KeyRange::prefix(scope.prefix.clone())));
@@ -81,7 +86,7 @@ pub(super) async fn compare(
         let mut saved = next.take_if(|saved| item.as_ref().is_none_or(|it| it.key == saved.key));
         let mut is_leased = false;
         if let Some(saved) = &mut saved {
-            next = backup.find(in_scope)?;
+            next = backup.find(&mut in_scope)?.transpose()?;
             positions.add(&saved.key);
             is_leased = saved.lease != 0;
             if is_leased && deadlines.is_none() {
@@ -166,7 +171,7 @@ impl Current {
 
 pub(super) async fn apply(
     client: &Client,
-    mut steps: Steps<'_>,
+    steps: &mut Steps<'_>,
     applied: &mut Applied,
 ) -> Result<(), Failure> {
     // The session makes each write exactly-once, so that a retry is not mistaken for a conflict.

@@ -15,6 +15,7 @@ type Bucket = BTreeMap<Bytes, Bytes>;
 /// reserved.
 pub(super) fn begin(
     revision: u64,
+    counter: u64,
     storage_version: &'static str,
     omissions: Option<String>,
     leases: &[Lease],
@@ -26,7 +27,7 @@ pub(super) fn begin(
     let users = auth_store.users.iter().map(|it| (it.name.clone().into(), schema::encode_user(it)));
     let roles = auth_store.roles.iter().map(|it| (it.name.clone().into(), schema::encode_role(it)));
     let mut buckets: Vec<(&'static str, Bucket)> = vec![
-        (schema::META, meta(revision, storage_version, omissions)),
+        (schema::META, meta(revision, counter, storage_version, omissions)),
         (schema::LEASES, leases.iter().map(lease).collect()),
         (schema::AUTH, auth(auth_store)),
         (schema::USERS, users.collect()),
@@ -46,7 +47,12 @@ pub(super) fn begin(
 
 /// Builds the `meta` bucket, which marks `revision` as compacted, so that etcd rejects reads and
 /// watches of earlier revisions.
-fn meta(revision: u64, storage_version: &'static str, omissions: Option<String>) -> Bucket {
+fn meta(
+    revision: u64,
+    counter: u64,
+    storage_version: &'static str,
+    omissions: Option<String>,
+) -> Bucket {
     let compacted = RevisionKey::first_of(revision).encode();
     let mut meta = Bucket::from([
         (schema::FINISHED_COMPACTION.into(), compacted.clone()),
@@ -56,6 +62,9 @@ fn meta(revision: u64, storage_version: &'static str, omissions: Option<String>)
     if let Some(text) = omissions {
         let value = [&big_endian(revision)[..], text.as_bytes()].concat();
         meta.insert(schema::OMISSIONS.into(), value.into());
+    }
+    if counter > revision {
+        meta.insert(schema::COUNTER.into(), big_endian(counter));
     }
     meta
 }

@@ -69,7 +69,7 @@ pub(super) struct Args {
     /// Check the source and the target, but copy nothing
     #[arg(long)]
     dry_run: bool,
-    /// Delete all keys and leases of an unfinished import, and start again
+    /// Delete all keys, logs and leases of an unfinished import, and start again
     #[arg(long)]
     restart: bool,
     /// Omit the keys that do not fit, instead of failing
@@ -117,7 +117,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     block_on(async {
         let mut target = ImportTarget::connect(&args.connect).await?;
         require_complete_tree(&target).await?;
-        let is_restart = check_target(&mut target, args.restart, "keys and leases").await?;
+        let is_restart = check_target(&mut target, args.restart, "keys, logs and leases").await?;
         let existing = target.reserved_keys().await?;
         let value_bytes_max = target.value_bytes_max();
         let users = Users::new(auth_store.unwrap_or_default(), &existing, value_bytes_max);

@@ -54,6 +54,7 @@ impl SnapshotFile {
     pub(super) fn check(&mut self, screen: &mut Screen) -> Result<u64, Failure> {
         self.leases()?;
         let failure = |error| failure(&self.name, &error);
+        self.snapshot.counter().map_err(failure)?;
         let mut changes = self.snapshot.changes().map_err(failure)?;
         let progress = Progress::new("checked", None);
         while let Some(change) = changes.next_change().map_err(failure)? {
@@ -82,6 +83,7 @@ impl SnapshotFile {
         importer: &mut Importer,
     ) -> Result<u64, Failure> {
         let failure = |error| failure(&self.name, &error);
+        importer.continue_positions_after(self.snapshot.counter().map_err(failure)?);
         let mut changes = self.snapshot.changes().map_err(failure)?;
         let (progress, mut done, mut bytes) = (Progress::new("imported", None), 0_u64, 0);
         while let Some(change) = changes.next_change().map_err(failure)? {

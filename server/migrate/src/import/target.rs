@@ -4,9 +4,9 @@ use backup::ImportTarget;
 use ctl::outcome::{Exit, Failure};
 use support::text::counted;
 
-/// Fails unless the cluster has no keys and leases, or holds an unfinished import and `may_restart`
-/// is set. Returns whether the cluster holds an unfinished import. `deleted` names the data that a
-/// restart deletes.
+/// Fails unless the cluster has no keys, logs and leases, or holds an unfinished import and
+/// `may_restart` is set. Returns whether the cluster holds an unfinished import. `deleted` names
+/// the data that a restart deletes.
 pub(super) async fn check_target(
     target: &mut ImportTarget,
     may_restart: bool,
@@ -19,6 +19,12 @@ pub(super) async fn check_target(
         let message = "the cluster holds an import that is running or was interrupted";
         return Err(Failure::new(Exit::ConditionFalse, message)
             .hint(format!("--restart deletes all {deleted} of the cluster, and imports again")));
+    }
+    if let logs @ 1.. = target.count_logs().await? {
+        let logs = counted(logs, "log");
+        let message =
+            format!("the cluster holds {logs}; data can be imported only into an empty cluster");
+        return Err(Failure::new(Exit::ConditionFalse, message));
     }
     let (keys, leases) = (target.count_keys().await?, target.live_leases().await?.len());
     if keys > 0 || leases > 0 {

@@ -146,7 +146,11 @@ async fn import(
 async fn check_tree_target(target: &mut ImportTarget, may_restart: bool) -> Result<bool, Failure> {
     let refuse = |message| Err(Failure::new(Exit::ConditionFalse, message));
     if check_target(target, may_restart, "znodes").await? {
-        // Keys come from an import of etcd or from a restore, which this command cannot complete.
+        // Keys and logs come from an etcd import or a restore, which this command cannot complete.
+        if let logs @ 1.. = target.count_logs().await? {
+            let logs = counted(logs, "log");
+            return refuse(format!("the cluster holds {logs}, which a restart would delete"));
+        }
         return match target.count_keys().await? {
             0 => Ok(true),
             keys => refuse(format!(

@@ -1,0 +1,83 @@
+//! Turns the keys that store logs into the parts of each log.
+//!
+//! The keys come from a file, so the decoder checks that each batch has its mark, and each log its
+//! head. The cluster validates the batches and their order.
+
+use bytes::Bytes;
+use ctl::connect::escaped;
+use ctl::outcome::Failure;
+use protocol::{CursorKind, LogRetention, StoredBatch};
+use state::LogRecord;
+
+/// One part of a log. A log has its batches first, then one head, and then its cursors.
+pub(crate) enum Part {
+    Batch(StoredBatch),
+    Head(Head),
+    Cursor { kind: CursorKind, name: Bytes, progress: u64 },
+}
+
+/// What a log stores about itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Head {
+    /// The position of the last batch that was deleted, or 0.
+    pub(crate) deleted: u64,
+    /// The position below which all messages are trimmed, or 0.
+    pub(crate) floor: u64,
+    pub(crate) retention: LogRetention,
+    /// Whether the log is incomplete, because it was itself being restored.
+    pub(crate) is_restoring: bool,
+}
+
+/// Decodes the keys of whole logs, in ascending order.
+#[derive(Default)]
+pub(crate) struct LogDecoder {
+    /// The current log; empty before the first one.
+    log: Bytes,
+    has_head: bool,
+    /// The position and the bytes of a batch whose mark must follow.
+    batch: Option<(u64, Bytes)>,
+}
+
+impl LogDecoder {
+    /// Returns the part that a key completes, if any, with the name of its log.
+    pub(crate) fn decode(
+        &mut self,
+        key: &[u8],
+        value: &Bytes,
+    ) -> Result<Option<(Bytes, Part)>, Failure> {
+        let Some((log, record)) = LogRecord::decode(key, value) else { return Ok(None) };
+        if *log != *self.log {
+            self.finish()?;
+            (self.log, self.has_head) = (Bytes::copy_from_slice(log), false);
+        }
+        let part = match (record, self.batch.take(), self.has_head) {
+            (LogRecord::Batch { position }, None, false) => {
+                self.batch = Some((position, value.clone()));
+                return Ok(None);
+            }
+            (LogRecord::Mark { position, time_ms }, Some((at, bytes)), _) if at == position => {
+                Part::Batch(StoredBatch { position, time_ms, bytes })
+            }
+            (LogRecord::Head { deleted, floor, retention, is_restoring }, None, false) => {
+                self.has_head = true;
+                Part::Head(Head { deleted, floor, retention, is_restoring })
+            }
+            (LogRecord::Cursor { kind, name, progress }, None, true) => {
+                Part::Cursor { kind, name: Bytes::copy_from_slice(name), progress }
+            }
+            _ => return Err(self.malformed()),
+        };
+        Ok(Some((self.log.clone(), part)))
+    }
+
+    /// Fails if the last log is incomplete.
+    pub(crate) fn finish(&self) -> Result<(), Failure> {
+        if self.log.is_empty() || self.has_head { Ok(()) } else { Err(self.malformed()) }
+    }
+
+    fn malformed(&self) -> Failure {
+        let log = escaped(&self.log);
+        Failure::failed(format!("the backup has missing or malformed records of log `{log}`"))
+            .hint("use the holdfast release that wrote the backup, or an older backup")
+    }
+}

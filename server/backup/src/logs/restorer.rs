@@ -1,0 +1,225 @@
+//! Replays the parts of logs in a cluster.
+//!
+//! The writes of one log are sequential, and the caller collects the next one while one is in
+//! flight. The last write of a log overlaps with later logs, so that many small logs share the
+//! cluster's group commits. A log is unavailable from its first write to its last, and stays so
+//! after an interruption, until another restore replaces it.
+
+use std::mem;
+
+use bytes::Bytes;
+use client::{Log, Session};
+use ctl::connect::{escaped, needs_upgrade};
+use ctl::outcome::Failure;
+use ctl::output::notice;
+use protocol::{ErrorCode, LOG_OPERATION_BYTES, LogAction, StoredBatch};
+use tokio::task::{JoinError, JoinHandle, JoinSet, yield_now};
+
+use super::decoder::{Head, Part};
+
+/// The size at which a write is sent, unless the cluster's size limit is lower.
+const WRITE_BYTES: usize = 2 << 20;
+/// The number of logs whose last write may be in flight.
+const LOGS_IN_FLIGHT_MAX: usize = 32;
+
+/// Restores logs through a session, which makes each write exactly-once.
+pub(crate) struct LogRestorer {
+    session: Session,
+    /// The cluster's size limit for a write.
+    bytes_max: usize,
+    current: Option<Current>,
+    finishing: JoinSet<Result<(Bytes, Restore), Failure>>,
+    pub(crate) outcome: Outcome,
+}
+
+/// The logs whose restore has ended.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) restored: u64,
+    /// The logs that were left alone, because they exist and were not to be replaced.
+    pub(crate) existing: Vec<Bytes>,
+}
+
+/// The log that receives parts.
+struct Current {
+    log: Log,
+    /// The state before `in_flight`.
+    restore: Restore,
+    in_flight: Option<JoinHandle<Result<Restore, Failure>>>,
+    /// The parts of the next write, and their size in a request.
+    parts: Vec<Part>,
+    bytes: usize,
+    head: Option<Head>,
+}
+
+/// How far the cluster has come with one log.
+#[derive(Clone, Copy)]
+enum Restore {
+    NotBegun { replace: bool },
+    Begun { id: u64 },
+    Refused,
+}
+
+impl LogRestorer {
+    pub(crate) fn new(session: Session, bytes_max: usize) -> LogRestorer {
+        let (finishing, outcome) = Default::default();
+        LogRestorer { session, bytes_max, current: None, finishing, outcome }
+    }
+
+    /// Adds a part from a [`LogDecoder`](super::LogDecoder). `replace` says whether an existing log
+    /// of that name is deleted.
+    pub(crate) async fn push(
+        &mut self,
+        log: Bytes,
+        part: Part,
+        replace: bool,
+    ) -> Result<(), Failure> {
+        if self.current.as_ref().is_some_and(|current| *current.log.name() != log) {
+            self.end_log().await?;
+        }
+        let current = self.current.get_or_insert_with(|| Current {
+            log: self.session.log(log),
+            restore: Restore::NotBegun { replace },
+            in_flight: None,
+            parts: Vec::new(),
+            bytes: 0,
+            head: None,
+        });
+        let batch_bytes = match &part {
+            Part::Batch(batch) => batch.bytes.len(),
+            Part::Cursor { .. } => 0,
+            Part::Head(head) => {
+                current.head = Some(*head);
+                return Ok(());
+            }
+        };
+        if batch_bytes > self.bytes_max {
+            let problem = oversized_batch(current.log.name(), batch_bytes, self.bytes_max);
+            return Err(Failure::failed(problem).hint("raise --value-bytes-max on all nodes"));
+        }
+        // A request has three operations that count only with their batches. They leave room for a
+        // single batch of the maximum size, and for the two operations that finish a log.
+        let bytes = batch_bytes + LOG_OPERATION_BYTES;
+        if current.bytes > 0 && current.bytes + bytes > WRITE_BYTES.min(self.bytes_max) {
+            let (restore, parts) = current.take_write().await?;
+            current.in_flight =
+                Some(tokio::spawn(write(current.log.clone(), restore, parts, None)));
+            // Start the write now, because the caller may block the thread while it reads ahead.
+            yield_now().await;
+        }
+        current.parts.push(part);
+        current.bytes += bytes;
+        Ok(())
+    }
+
+    /// Ends the last log, and waits for all writes.
+    pub(crate) async fn finish(&mut self) -> Result<(), Failure> {
+        self.end_log().await?;
+        self.wait_until_in_flight(0).await
+    }
+
+    async fn end_log(&mut self) -> Result<(), Failure> {
+        let Some(mut current) = self.current.take() else { return Ok(()) };
+        let head = current.head.expect("the decoder requires a head for each log");
+        let (restore, parts) = current.take_write().await?;
+        let (name, log) = (current.log.name().clone(), current.log);
+        if head.is_restoring {
+            // The head follows the batches, so a stream shows this only now.
+            warn_of_incomplete_log(&name);
+            if let Restore::Begun { .. } = restore {
+                log.delete().await.map_err(|error| explain(&name, error))?;
+            }
+            return Ok(());
+        }
+        self.wait_until_in_flight(LOGS_IN_FLIGHT_MAX - 1).await?;
+        self.finishing
+            .spawn(async move { Ok((name, write(log, restore, parts, Some(head)).await?)) });
+        Ok(())
+    }
+
+    async fn wait_until_in_flight(&mut self, logs: usize) -> Result<(), Failure> {
+        while self.finishing.len() > logs
+            && let Some(ended) = self.finishing.join_next().await
+        {
+            match joined(ended)? {
+                (name, Restore::Refused) => self.outcome.existing.push(name),
+                (_, Restore::Begun { .. } | Restore::NotBegun { .. }) => self.outcome.restored += 1,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Current {
+    /// Waits for the write in flight, and takes the parts of the next one.
+    async fn take_write(&mut self) -> Result<(Restore, Vec<Part>), Failure> {
+        if let Some(in_flight) = self.in_flight.take() {
+            self.restore = joined(in_flight.await)?;
+        }
+        self.bytes = 0;
+        Ok((self.restore, mem::take(&mut self.parts)))
+    }
+}
+
+/// Describes a batch that exceeds the cluster's size limit.
+pub(crate) fn oversized_batch(log: &[u8], bytes: usize, limit: usize) -> String {
+    let log = escaped(log);
+    format!("a batch of log `{log}` has {bytes} bytes, but the cluster's limit is {limit}")
+}
+
+pub(crate) fn warn_of_incomplete_log(log: &[u8]) {
+    notice(&format!(
+        "warning: skipping log `{}`, which was itself being restored when the backup was saved",
+        escaped(log)
+    ));
+}
+
+/// Converts the error of a write of `log`.
+pub(super) fn explain(log: &[u8], error: client::Error) -> Failure {
+    let log = escaped(log);
+    if needs_upgrade(&error) {
+        let message = format!("the backup has log `{log}`, but the cluster does not support logs");
+        return Failure::failed(message).hint("upgrade all nodes first");
+    }
+    let failure = Failure::from(error);
+    Failure { message: format!("cannot restore log `{log}`: {}", failure.message), ..failure }
+}
+
+/// Writes `parts`. Begins the restore first if necessary, and finishes it if there is a `head`.
+async fn write(
+    log: Log,
+    restore: Restore,
+    parts: Vec<Part>,
+    head: Option<Head>,
+) -> Result<Restore, Failure> {
+    let id = match restore {
+        Restore::Refused => return Ok(restore),
+        Restore::Begun { id } => id,
+        Restore::NotBegun { replace } => {
+            match log.write(vec![LogAction::BeginRestore { replace }]).await {
+                Err(error) if error.code() == ErrorCode::NotEmpty => return Ok(Restore::Refused),
+                begun => begun.map_err(|error| explain(log.name(), error))?.0,
+            }
+        }
+    };
+    let action = |part| match part {
+        Part::Batch(StoredBatch { position, time_ms, bytes: batch }) => {
+            Some(LogAction::RestoreBatch { id, position, time_ms, batch })
+        }
+        Part::Cursor { kind, name, progress } => {
+            Some(LogAction::RestoreCursor { id, kind, name, progress })
+        }
+        Part::Head(_) => None,
+    };
+    let mut actions: Vec<_> = parts.into_iter().filter_map(action).collect();
+    if let Some(Head { deleted, floor, retention, .. }) = head {
+        actions.push(LogAction::FinishRestore { id, deleted, floor });
+        actions.push(LogAction::Retain(retention));
+    }
+    log.write(actions).await.map_err(|error| explain(log.name(), error))?;
+    Ok(Restore::Begun { id })
+}
+
+fn joined<T>(result: Result<Result<T, Failure>, JoinError>) -> Result<T, Failure> {
+    result.map_err(|error| Failure::failed(error.to_string()))?
+}
