@@ -2,7 +2,7 @@
 
 The proxy replaces the nodes' addresses in their replies, so every scenario has its own network and its own advertised
 addresses even on a shared cluster. It reads frame headers, and of the bodies only the few fields that it needs
-to track watches and to lower limits in the handshake.
+to track watches, to lower limits in the handshake, and to inspect or corrupt the first batch of a log's page.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ REQUESTS = {
     0x32: "session_close",
     0x40: "acquire",
     0x43: "acquire",
+    0x60: "log_write",
+    0x61: "log_read",
 }
 REPLIES = {
     "put": 0x90,
@@ -47,11 +49,15 @@ REPLIES = {
     "session_opened": 0xB0,
     "lock_granted": 0xC0,
     "lock_released": 0xC2,
+    "log_written": 0xE0,
+    "log_page": 0xE1,
 }
 STATS_REQUEST = 0x07
 WELCOME_REPLY = 0x81
 PROGRESS_BYTES = HEADER.size + 21
 """The length of an `events` frame that reports only progress."""
+BATCH_OFFSET = HEADER.size + 49
+"""Where the first batch of a `log_page` frame starts."""
 
 
 class Frame(NamedTuple):
@@ -106,6 +112,10 @@ class Proxy:
         """The highest protocol version that new connections can negotiate."""
         self.inflight_requests_max: Optional[int] = None
         """The limit that the nodes appear to have on the requests of one connection."""
+        self.corrupts_batches = False
+        """Whether the first message of each page of a log gets a wrong length."""
+        self.spans_max = 0
+        """The most spans in the first batch of any page of a log; at least 128 if the batch had that many."""
         self.dead_hosts = 0
         """New connections lead to a dead host, unless the client already has this many such connections open."""
         self._dead_ends: set[asyncio.StreamWriter] = set()
@@ -169,6 +179,7 @@ class Proxy:
 
     def heal(self) -> None:
         self._faults.clear()
+        self.corrupts_batches = False
         self.dead_hosts = 0
 
     def limit_rate(self, bits_per_second: float) -> None:
@@ -183,6 +194,9 @@ class Proxy:
 
     def has_waiting_watch(self) -> bool:
         return self.count_streams() > 0 or any(request.name == "waiting_watch" for request in self._unanswered())
+
+    def has_waiting_log_read(self) -> bool:
+        return any(request.name == "waiting_log_read" for request in self._unanswered())
 
     def count_streams(self) -> int:
         """Counts the open streams, including those whose first reply waits for an event."""
@@ -199,7 +213,7 @@ class Proxy:
         return [request for connection in self._connections for request in connection.unanswered.values()]
 
     def _measure(self, request: Request) -> None:
-        if request.name not in ("waiting_watch", "acquire"):
+        if request.name not in ("waiting_watch", "waiting_log_read", "acquire"):
             self._latency_max = max(self._latency_max, time.monotonic() - request.sent_at)
 
     async def _listen(self, host: str, node: int, port: int = 0) -> str:
@@ -272,6 +286,8 @@ class Proxy:
             opens_stream, data = name == "watch_open", frame.data
             if name in ("watch", "watch_open") and data[-1]:  # The last field says whether the first reply waits.
                 name = "waiting_watch"
+            elif name == "log_read" and data[-1]:
+                name = "waiting_log_read"
             elif name == "watch_cancel":
                 (stream,) = struct.unpack_from("<Q", data, HEADER.size)
                 connection.streams.discard(stream)
@@ -290,6 +306,9 @@ class Proxy:
                 connection.streams.discard(frame.request_id)
             elif request and request.opens_stream:
                 connection.streams.add(frame.request_id)
+            if frame.kind == REPLIES["log_page"] and len(frame.data) > BATCH_OFFSET:
+                self.spans_max = max(self.spans_max, frame.data[BATCH_OFFSET + 2])
+                frame = frame._replace(data=_corrupt_batch(frame.data)) if self.corrupts_batches else frame
             # Losing a progress report would not test whether events are delivered again.
             is_progress = is_events and len(frame.data) == PROGRESS_BYTES
             if self.reply_to_lose and self.reply_to_lose[0] == frame.kind and not is_progress:
@@ -348,6 +367,12 @@ def _limit_requests(welcome: bytes, limit: int) -> bytes:
         offset += 12 + struct.unpack_from("<I", welcome, offset + 8)[0]
     offset += 8  # The limits on keys and values.
     return welcome[:offset] + struct.pack("<I", limit) + welcome[offset + 4 :]
+
+
+def _corrupt_batch(page: bytes) -> bytes:
+    """Sets the length of the first message of a short batch with one span to 127. The checksum is left for the caller to update."""
+    offset = BATCH_OFFSET + 6  # The version, the flags, the number of spans, and the span.
+    return page[:offset] + b"\x7f" + page[offset + 1 :]
 
 
 def _with_checksum(frame: bytes) -> bytes:

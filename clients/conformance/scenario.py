@@ -61,6 +61,7 @@ class Run:
         self._actions: dict[str, Callable[[Json], Awaitable[Json]]] = {
             "join": lambda step: self._started.pop(step["call"]),
             "collect": self._collect,
+            "read_messages": self._read_messages,
             "fill": self._fill,
             "log_in": self._log_in,
             "change_password": self._change_password,
@@ -75,6 +76,7 @@ class Run:
             "eventually": self._eventually,
             "sleep": lambda step: asyncio.sleep(step["seconds"], {"result": None}),
             "await_watch": lambda _: _until(proxy.has_waiting_watch),
+            "await_log_read": lambda _: _until(proxy.has_waiting_log_read),
             "await_lost_reply": lambda _: _until(lambda: proxy.reply_to_lose is None),
             "stop_node": lambda step: self._control(cluster.stop, step),
             "start_node": lambda step: self._control(cluster.start, step),
@@ -88,6 +90,8 @@ class Run:
             "limit_version": lambda step: setattr(proxy, "version_max", step["version"]),
             "limit_rate": lambda step: proxy.limit_rate(step["bits_per_second"]),
             "count_streams": lambda _: proxy.count_streams(),
+            "corrupt_batches": lambda _: setattr(proxy, "corrupts_batches", True),
+            "count_spans": lambda _: proxy.spans_max,
             "heal": lambda _: proxy.heal(),
             "lose_reply": lambda step: setattr(proxy, "reply_to_lose", (REPLIES[step["reply"]], step["then"])),
             "count_requests": lambda step: proxy.requests[step["request"]],
@@ -144,12 +148,17 @@ class Run:
     def _substitute(self, value: Any) -> Any:
         if isinstance(value, dict) and list(value) == ["filler"]:
             return "." * value["filler"]
+        if isinstance(value, dict) and "numbered" in value:
+            return [str(number).ljust(value["bytes"], ".") for number in range(*value["numbered"])]
         if isinstance(value, dict):
             return {name: self._substitute(field) for name, field in value.items()}
         if isinstance(value, list):
             return [self._substitute(element) for element in value]
         if isinstance(value, str) and value.startswith("$"):
-            return self._saved[value[1:]]
+            saved: Any = self._saved
+            for part in value[1:].split("."):
+                saved = saved[int(part) if isinstance(saved, list) else part]
+            return saved
         if isinstance(value, str) and value.startswith("~"):
             return self._scope + value[1:]
         return value
@@ -184,6 +193,15 @@ class Run:
                 return reply
             events += reply["result"]
         return {"result": events}
+
+    async def _read_messages(self, step: Json) -> Json:
+        messages: list[Json] = []
+        while len(messages) < step["count"]:
+            reply = await self._call({"do": "next", "on": step["on"]})
+            if "result" not in reply:
+                return reply
+            messages += reply["result"]
+        return {"result": {"positions": [it["position"] for it in messages], "values": [it["value"] for it in messages]}}
 
     async def _fill(self, step: Json) -> Json:
         written = [[f"{step['prefix']}{number}", str(number).ljust(step["bytes"], ".")] for number in range(step["count"])]

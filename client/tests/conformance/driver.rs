@@ -4,16 +4,18 @@
 
 #![expect(clippy::print_stdout, reason = "replies go to standard output")]
 
+mod logs;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_client::{
-    Certainty, Client, ClientOptions, Condition, Consistency, Error, Expect, Item, KeyRange,
-    Leadership, LockGuard, LockOptions, Login, Operation, OperationResult, OptimisticTxn, Pipeline,
-    PipelineReply, RangeItem, ReadFrom, Result, Scan, Session, SessionState, Tls, Wait, Watch,
-    Watcher, secret_in,
+    Certainty, Client, ClientOptions, Condition, Consistency, Consumer, Error, Expect, Item,
+    KeyRange, Leadership, LockGuard, LockOptions, Log, LogReader, Login, Operation,
+    OperationResult, OptimisticTxn, Pipeline, PipelineReply, RangeItem, ReadFrom, Result, Scan,
+    Session, SessionState, Tls, Wait, Watch, Watcher, secret_in,
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -27,13 +29,18 @@ enum Object {
     Lock(Arc<Mutex<Option<LockGuard>>>),
     Leadership(Arc<Mutex<Option<Leadership>>>),
     Watcher(Arc<Mutex<Watcher>>),
+    Log(Log),
+    Producer(Arc<Mutex<logs::Sender>>),
+    Reader(Arc<Mutex<LogReader>>),
+    Consumer(Arc<Mutex<Consumer>>),
 }
 
 #[derive(Clone)]
 struct Handle {
     object: Object,
     /// Signals that the client was closed. The client and all objects created from it (sessions,
-    /// transactions, locks and watchers) share this sender. Each call in flight holds a receiver.
+    /// transactions, locks, watchers and logs) share this sender. Each call in flight holds a
+    /// receiver.
     closed: watch::Sender<bool>,
 }
 
@@ -147,6 +154,16 @@ async fn call(object: Object, operation: &str, request: &Value) -> Result<Outcom
         (Object::OptimisticTxn(draft), _) => {
             on_draft(&mut *draft.lock().await, operation, request).await?
         }
+        (Object::Log(log), _) => return logs::on_log(&log, operation, request).await,
+        (Object::Producer(sender), _) => {
+            logs::on_producer(&mut *sender.lock().await, operation, request).await?
+        }
+        (Object::Reader(reader), _) => {
+            logs::on_reader(&mut *reader.lock().await, operation).await?
+        }
+        (Object::Consumer(consumer), _) => {
+            logs::on_consumer(&mut *consumer.lock().await, operation, request).await?
+        }
         (Object::Lock(lock), "state") => {
             state_json(lock.lock().await.as_ref().expect("the lock is held").session())
         }
@@ -235,6 +252,13 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             }
             values.into()
         }
+        "trim_records" => {
+            json!(client.trim_records(field("prefix"), number(&request["before"])).await?)
+        }
+        "logs" => {
+            client.logs(keys(request)).await?.iter().map(|log| text_json(&log.name)).collect()
+        }
+        "log" => return Ok(created(Object::Log(client.log(field("name"))))),
         "lock" => {
             let (names, options, wait) = claim(request);
             let ttl = ttl.expect("a client's lock has a TTL");
@@ -284,6 +308,7 @@ async fn on_session(session: Session, operation: &str, request: &Value) -> Resul
             let token = json!(leadership.as_ref().map(Leadership::token));
             return Ok((token, Some(Object::Leadership(shared(leadership)))));
         }
+        "log" => return Ok(created(Object::Log(session.log(field("name"))))),
         "draft" => return Ok(created(Object::OptimisticTxn(shared(session.draft())))),
         _ => panic!("unknown operation {operation}"),
     };

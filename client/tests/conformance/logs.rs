@@ -1,0 +1,186 @@
+//! The operations on logs, producers, readers and consumers.
+
+use holdfast_client::{
+    AppendOptions, Commit, Consumer, Log, LogReader, LogRetention, LogStart, LogStatus, Message,
+    Operation, Producer, ProducerOptions, Receipt, Result,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    Object, Outcome, bytes, condition, created, list, number, operations, seconds, shared, text,
+    text_json,
+};
+
+/// The default limit on the bytes of one read, which a scenario's limit on messages keeps.
+const READ_BYTES_MAX: usize = 256 << 10;
+
+/// A producer, with the receipts that no flush has reported yet.
+pub(crate) struct Sender {
+    /// Absent once the producer is closed.
+    producer: Option<Producer>,
+    receipts: Vec<Receipt>,
+}
+
+pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Result<Outcome> {
+    let name = || bytes(&request["name"]);
+    let result = match operation {
+        "append" => {
+            let mut options = AppendOptions::new();
+            if let Some(last) = request["after"].as_u64() {
+                options = options.after(last);
+            }
+            let options = key_operations(request).into_iter().fold(options, AppendOptions::with);
+            json!(log.append_with(list(&request["values"], bytes), options).await?.start)
+        }
+        "status" => log.status().await?.as_ref().map_or(Value::Null, status_json),
+        "trim" => json!(log.trim(number(&request["before"])).await?),
+        "retain" => {
+            let limit = |field: &str| request[field].as_u64().unwrap_or(0);
+            json!(
+                log.retain(LogRetention { age_ms: limit("age_ms"), bytes: limit("bytes") }).await?
+            )
+        }
+        "delete" => json!(log.delete().await?),
+        "move_consumer" => json!(log.move_consumer(name(), start(&request["to"])).await?),
+        "forget_consumer" => json!(log.forget_consumer(name()).await?),
+        "forget_producer" => json!(log.forget_producer(name()).await?),
+        "producer" => {
+            let producer = log.producer(producer_options(request)).await?;
+            let resumed = json!(producer.resumed_count());
+            let sender = Sender { producer: Some(producer), receipts: Vec::new() };
+            return Ok((resumed, Some(Object::Producer(shared(sender)))));
+        }
+        "reader" => {
+            let mut reader = log.reader(start(&request["from"]));
+            if let Some(messages_max) = messages_max(request) {
+                reader.set_limits(messages_max, READ_BYTES_MAX);
+            }
+            return Ok(created(Object::Reader(shared(reader))));
+        }
+        "consumer" => {
+            let mut consumer = log.consumer(name()).await?;
+            if let Some(messages_max) = messages_max(request) {
+                consumer.set_limits(messages_max, READ_BYTES_MAX);
+            }
+            return Ok(created(Object::Consumer(shared(consumer))));
+        }
+        _ => panic!("unknown operation {operation}"),
+    };
+    Ok((result, None))
+}
+
+pub(crate) async fn on_producer(
+    sender: &mut Sender,
+    operation: &str,
+    request: &Value,
+) -> Result<Value> {
+    let Sender { producer, receipts } = sender;
+    Ok(match operation {
+        "send" => {
+            let producer = producer.as_ref().expect("the producer is open");
+            for value in list(&request["values"], bytes) {
+                receipts.push(producer.send(value).await?);
+            }
+            Value::Null
+        }
+        "flush" => {
+            producer.as_ref().expect("the producer is open").flush().await?;
+            let mut positions = Vec::new();
+            for receipt in std::mem::take(receipts) {
+                positions.push(receipt.await?);
+            }
+            positions.into()
+        }
+        "close" => json!(producer.take().expect("the producer is open").close().await?),
+        _ => panic!("unknown operation {operation}"),
+    })
+}
+
+pub(crate) async fn on_reader(reader: &mut LogReader, operation: &str) -> Result<Value> {
+    Ok(match operation {
+        "next" => messages_json(&reader.next().await?),
+        "try_next" => messages_json(&reader.try_next().await?),
+        "position" => json!(reader.position()),
+        "skip_missed" => json!(reader.skip_missed()),
+        _ => panic!("unknown operation {operation}"),
+    })
+}
+
+pub(crate) async fn on_consumer(
+    consumer: &mut Consumer,
+    operation: &str,
+    request: &Value,
+) -> Result<Value> {
+    Ok(match operation {
+        "next" => messages_json(&consumer.next().await?),
+        "try_next" => messages_json(&consumer.try_next().await?),
+        "position" => json!(consumer.position()),
+        "skip_missed" => json!(consumer.skip_missed()),
+        "commit" => {
+            let mut commit = key_operations(request).into_iter().fold(Commit::new(), Commit::with);
+            for append in request["appends"].as_array().into_iter().flatten() {
+                commit = commit.append(bytes(&append["log"]), list(&append["values"], bytes));
+            }
+            consumer.commit(commit).await?;
+            Value::Null
+        }
+        _ => panic!("unknown operation {operation}"),
+    })
+}
+
+fn producer_options(request: &Value) -> ProducerOptions {
+    let mut options = ProducerOptions::new();
+    if let Some(name) = request.get("name") {
+        options = options.named(bytes(name));
+    }
+    if let Some(required) = request.get("require") {
+        options = options.require(condition(required));
+    }
+    if let Some(timeout) = seconds(&request["timeout"]) {
+        options = options.timeout(timeout);
+    }
+    options
+}
+
+fn key_operations(request: &Value) -> Vec<Operation> {
+    request.get("operations").map(operations).unwrap_or_default()
+}
+
+fn messages_max(request: &Value) -> Option<usize> {
+    request["messages_max"].as_u64().map(|limit| limit.try_into().expect("the limit is small"))
+}
+
+fn start(value: &Value) -> LogStart {
+    if value.is_number() {
+        LogStart::Position(number(value))
+    } else if value.is_object() {
+        LogStart::Time(number(&value["time_ms"]))
+    } else {
+        match text(value) {
+            "beginning" => LogStart::Beginning,
+            "end" => LogStart::End,
+            other => panic!("unknown start {other}"),
+        }
+    }
+}
+
+fn messages_json(messages: &[Message]) -> Value {
+    let message_json = |it: &Message| json!({ "position": it.position, "time_ms": it.time_ms, "value": text_json(&it.value) });
+    messages.iter().map(message_json).collect()
+}
+
+fn status_json(status: &LogStatus) -> Value {
+    let consumers = status
+        .consumers
+        .iter()
+        .map(|it| json!({ "name": text_json(&it.name), "position": it.position, "lag": it.lag }));
+    json!({
+        "first": status.first,
+        "last": status.last,
+        "messages": status.messages,
+        "bytes": status.bytes,
+        "producers": status.producers,
+        "retention": { "age_ms": status.retention.age_ms, "bytes": status.retention.bytes },
+        "consumers": consumers.collect::<Value>(),
+    })
+}
