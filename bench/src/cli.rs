@@ -18,6 +18,7 @@ use crate::load::options::{self, RunOptions};
 use crate::load::scenarios::bad_clients::{self, StrainOptions};
 use crate::load::scenarios::dataset::{self, DatasetOptions};
 use crate::load::scenarios::fanout::{self, FanoutOptions};
+use crate::load::scenarios::log::{self, LogCommand};
 use crate::load::scenarios::sessions::{self, SessionsOptions};
 use crate::load::scenarios::steady::SteadyOptions;
 use crate::load::scenarios::watchers::{self, WatchOptions};
@@ -105,6 +106,9 @@ pub enum Command {
     ///
     /// Exits with 0 if the data set is intact, otherwise with 1.
     Verify(DatasetOptions),
+    /// Write, read and follow logs through the client library
+    #[command(subcommand, after_help = log::HELP)]
+    Log(LogCommand),
     /// Check a history from `run --history` for linearizability and mutual exclusion
     ///
     /// Exits with 0 if the history is legal, and with 1 if it is illegal or the check is

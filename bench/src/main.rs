@@ -14,6 +14,7 @@ use bench::harness::{
 use bench::load::checker::{CheckOptions, CheckResult, check_history};
 use bench::load::run::run;
 use bench::load::scenarios::dataset::{self, Action, DatasetOptions};
+use bench::load::scenarios::log::{self, LogCommand};
 use bench::load::scenarios::{bad_clients, fanout, sessions, steady, watchers};
 use checker::Verdict;
 use clap::Parser;
@@ -99,6 +100,7 @@ fn execute(command: &Command) -> Result<bool, Error> {
         }
         Command::Fill(options) => return process_dataset(options, Action::Fill),
         Command::Verify(options) => return process_dataset(options, Action::Verify),
+        Command::Log(command) => return process_logs(command),
         Command::Check(options) => return check(options),
     }
     Ok(true)
@@ -106,6 +108,20 @@ fn execute(command: &Command) -> Result<bool, Error> {
 
 fn process_dataset(options: &DatasetOptions, action: Action) -> Result<bool, Error> {
     judge(&dataset::run(options, action)?, options.json, |it| it.wrong == 0)
+}
+
+fn process_logs(command: &LogCommand) -> Result<bool, Error> {
+    match command {
+        LogCommand::Produce(options) => {
+            print_report(&log::produce::run(options)?, options.common.json).map(|()| true)
+        }
+        LogCommand::Read(options) => {
+            judge(&log::read::run(options)?, options.common.json, log::read::ReadReport::is_success)
+        }
+        LogCommand::Tail(options) => {
+            judge(&log::tail::run(options)?, options.common.json, |it| it.wrong == 0)
+        }
+    }
 }
 
 fn check(options: &CheckOptions) -> Result<bool, Error> {

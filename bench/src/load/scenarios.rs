@@ -4,6 +4,7 @@ pub mod bad_clients;
 pub mod dataset;
 pub mod fanout;
 pub mod kubernetes;
+pub mod log;
 pub mod saturation;
 pub mod sessions;
 pub mod steady;
