@@ -1,0 +1,190 @@
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Scanner;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.IntConsumer;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.serialization.ByteArrayDeserializer;
+import org.apache.kafka.common.serialization.ByteArraySerializer;
+
+/**
+ * Kafka's counterpart of {@code holdfast-bench log}. The arguments are a broker's address and the
+ * message size. One JVM serves all commands, so that it stays warm. Each line of the input is a
+ * command, and is answered with one line of JSON:
+ *
+ * <pre>
+ * create TOPIC SYNC
+ * produce TOPIC MESSAGES BATCH_BYTES
+ * read TOPIC MESSAGES
+ * tail TOPIC MESSAGES WARM_UP RATE
+ * delete TOPIC
+ * </pre>
+ *
+ * <p>A topic has one partition with three replicas. Its first message only opens the producer's
+ * connection, and is not measured. Every later message starts with its number.
+ */
+public final class KafkaLoad {
+  private static final long TIMEOUT_S = 240;
+
+  private final String broker;
+  private final int messageBytes;
+
+  private KafkaLoad(String broker, int messageBytes) {
+    this.broker = broker;
+    this.messageBytes = messageBytes;
+  }
+
+  public static void main(String[] args) throws Exception {
+    var load = new KafkaLoad(args[0], Integer.parseInt(args[1]));
+    try (var admin = Admin.create(Map.of("bootstrap.servers", args[0]));
+        var in = new Scanner(System.in, StandardCharsets.UTF_8)) {
+      while (in.hasNext()) {
+        String command = in.next();
+        String topic = in.next();
+        System.out.println(
+            switch (command) {
+              case "create" -> create(admin, topic, in.nextBoolean());
+              case "produce" -> load.produce(topic, in.nextInt(), in.nextInt());
+              case "read" -> load.read(topic, in.nextInt());
+              case "tail" -> load.tail(topic, in.nextInt(), in.nextInt(), in.nextInt());
+              case "delete" -> delete(admin, topic);
+              default -> throw new IllegalArgumentException("unknown command " + command);
+            });
+      }
+    }
+  }
+
+  private static String create(Admin admin, String topic, boolean sync) throws Exception {
+    String flushMessages = Long.toString(sync ? 1 : Long.MAX_VALUE);
+    var settings = Map.of("min.insync.replicas", "2", "flush.messages", flushMessages);
+    admin.createTopics(List.of(new NewTopic(topic, 1, (short) 3).configs(settings))).all().get();
+    return "{}";
+  }
+
+  private static String delete(Admin admin, String topic) throws Exception {
+    admin.deleteTopics(List.of(topic)).all().get();
+    return "{}";
+  }
+
+  private String produce(String topic, int messages, int batchBytes) throws Exception {
+    try (var producer = producer("batch.size", batchBytes)) {
+      // The producer copies a message before `send` returns, so one record serves all calls.
+      var record = new ProducerRecord<byte[], byte[]>(topic, 0, null, new byte[messageBytes]);
+      var value = ByteBuffer.wrap(record.value());
+      producer.send(record).get();
+      long start = System.nanoTime();
+      for (int number = 0; number < messages - 1; number++) {
+        value.putLong(0, number);
+        producer.send(record);
+      }
+      value.putLong(0, messages - 1);
+      var last = producer.send(record);
+      producer.flush();
+      require(last.get().offset() == messages, "the topic lacks messages");
+      return throughput(messages, start);
+    }
+  }
+
+  private String read(String topic, int messages) {
+    try (var consumer = consumer(topic)) {
+      long start = System.nanoTime();
+      receive(consumer, messages, number -> {});
+      return throughput(messages, start);
+    }
+  }
+
+  private String tail(String topic, int messages, int warmUp, int rate) throws Exception {
+    int total = warmUp + messages;
+    long[] sent = new long[total];
+    long[] received = new long[total];
+    // By default, a producer delays each batch by 5 ms.
+    try (var producer = producer("linger.ms", 0)) {
+      var record = new ProducerRecord<byte[], byte[]>(topic, 0, null, new byte[messageBytes]);
+      producer.send(record).get();
+      var consumer = consumer(topic);
+      var reading =
+          new FutureTask<Void>(
+              () -> {
+                try (consumer) {
+                  receive(consumer, total, number -> received[number] = System.nanoTime());
+                }
+              },
+              null);
+      new Thread(reading).start();
+      long start = System.nanoTime();
+      for (int number = 0; number < total; number++) {
+        long due = start + number * 1_000_000_000L / rate;
+        while (System.nanoTime() - due < 0) {
+          LockSupport.parkNanos(due - System.nanoTime());
+        }
+        ByteBuffer.wrap(record.value()).putLong(0, number);
+        sent[number] = System.nanoTime();
+        producer.send(record);
+      }
+      reading.get();
+    }
+    long[] latencies = new long[messages];
+    Arrays.setAll(latencies, index -> received[warmUp + index] - sent[warmUp + index]);
+    Arrays.sort(latencies);
+    double p50 = latencies[(int) Math.ceil(messages * 0.5) - 1] / 1e3;
+    double p99 = latencies[(int) Math.ceil(messages * 0.99) - 1] / 1e3;
+    return String.format(Locale.ROOT, "{\"p50_us\": %f, \"p99_us\": %f}", p50, p99);
+  }
+
+  private KafkaProducer<byte[], byte[]> producer(String setting, int value) {
+    Map<String, Object> settings =
+        Map.of("bootstrap.servers", broker, "acks", "all", setting, value);
+    return new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
+  }
+
+  /** Returns a connected consumer that starts at the first numbered message. */
+  private KafkaConsumer<byte[], byte[]> consumer(String topic) {
+    Map<String, Object> settings = Map.of("bootstrap.servers", broker, "max.poll.records", 10_000);
+    var consumer =
+        new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+    var partition = new TopicPartition(topic, 0);
+    consumer.assign(List.of(partition));
+    consumer.seek(partition, 1);
+    consumer.endOffsets(List.of(partition));
+    return consumer;
+  }
+
+  private static void receive(
+      KafkaConsumer<byte[], byte[]> consumer, int messages, IntConsumer onMessage) {
+    long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(TIMEOUT_S);
+    for (int number = 0; number < messages; ) {
+      var records = consumer.poll(Duration.ofSeconds(1));
+      if (!records.isEmpty()) {
+        deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(TIMEOUT_S);
+      }
+      require(System.nanoTime() - deadline < 0, "the consumer receives no more messages");
+      for (var record : records) {
+        require(ByteBuffer.wrap(record.value()).getLong() == number, "a message is out of order");
+        onMessage.accept(number++);
+      }
+    }
+  }
+
+  private static String throughput(int messages, long start) {
+    double rate = messages * 1e9 / (System.nanoTime() - start);
+    return String.format(Locale.ROOT, "{\"messages_per_s\": %f}", rate);
+  }
+
+  private static void require(boolean condition, String problem) {
+    if (!condition) {
+      throw new IllegalStateException(problem);
+    }
+  }
+}

@@ -1,0 +1,9 @@
+"""The scenarios of `scripts/check-logs`, which measure logs on real nodes.
+
+setup       the programs and sizes of a run, and calls of the load generator
+probes      CPU time, disk use, metrics and the page cache
+brokers     three Kafka brokers and their load generator
+comparison  throughput and latency beside Kafka
+capacity    a billion messages, small batches, retention and idle logs
+operations  the replacement of a member, a backup and a restore under load
+"""
