@@ -11,8 +11,8 @@ use ctl::access::{can_i, role, user};
 use ctl::connect::move_leading_options;
 use ctl::outcome::{Exit, Failure};
 use ctl::{
-    append, cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put,
-    quota, range, session, status, tail, top, txn, watch, znodes,
+    append, cert, compact, completions, count, del, elect, exec, get, history, lock, locks, log,
+    put, quota, range, session, status, tail, top, trim, txn, watch, znodes,
 };
 
 use crate::commands::{config, debug, dev, doctor, man, member, serve, wal};
@@ -37,6 +37,7 @@ Examples:
   holdfast range --prefix user/                list the keys with a prefix
   holdfast watch --prefix user/                watch those keys for changes
   holdfast txn < changes.txt                   run an atomic transaction
+  holdfast log append orders paid              append a message to a log
   holdfast lock backup -- ./backup.sh          run a command while holding a lock
   holdfast elect main 10.0.0.7 -- ./serve.sh   run a command as the elected leader
   holdfast status                              show each node's role and replication lag
@@ -66,6 +67,7 @@ enum Command {
     Debug(debug::Args),
     Put(put::Args),
     Append(append::Args),
+    Trim(trim::Args),
     Get(get::Args),
     Del(del::Args),
     Range(range::Args),
@@ -76,6 +78,7 @@ enum Command {
     Watch(watch::Args),
     Tail(tail::Args),
     Txn(txn::Args),
+    Log(log::Args),
     Lock(lock::Args),
     Locks(locks::Args),
     Session(session::Args),
@@ -130,6 +133,7 @@ impl Command {
             Command::Debug(args) => debug::run(&args),
             Command::Put(args) => put::run(args),
             Command::Append(args) => append::run(args),
+            Command::Trim(args) => trim::run(&args),
             Command::Get(args) => get::run(args),
             Command::Del(args) => del::run(args),
             Command::Range(args) => range::run(&args),
@@ -139,6 +143,7 @@ impl Command {
             Command::Watch(args) => watch::run(&args),
             Command::Tail(args) => tail::run(&args),
             Command::Txn(args) => txn::run(&args),
+            Command::Log(args) => log::run(&args),
             Command::Lock(args) => lock::run(&args),
             Command::Locks(args) => locks::run(args),
             Command::Session(args) => session::run(&args),

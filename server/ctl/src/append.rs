@@ -1,34 +1,33 @@
 //! `holdfast append`: appends records to a prefix.
 
 use std::ffi::OsString;
-use std::io::{BufRead, Read};
-use std::time::Duration;
 
 use bytes::Bytes;
-use client::Client;
-use protocol::{
-    ErrorCode, Lifetime, Operation, OperationResult, SESSION_TTL_MS_DEFAULT, VALUE_BYTES_MAX,
-    record_position,
-};
+use protocol::{Certainty, ErrorCode, Lifetime, Operation, OperationResult, record_position};
 use serde_json::Map;
 use support::json::insert_bytes;
 use support::text::counted;
-use tokio::sync::mpsc;
 
 use crate::connect::{ConnectArgs, block_on, bytes_of, word_parser};
+use crate::lines::{self, Lines};
 use crate::outcome::{Exit, Failure};
-use crate::output::{Escaping, Format, Output, OutputArgs, json_text};
-use crate::put::{from_stdin, is_after_double_dash, ttl_arg};
-
-/// `--lines` sends the lines that are ready as one batch, until they have this size.
-const BATCH_BYTES: usize = 64 << 10;
+use crate::output::{Escaping, Format, OutputArgs, json_text};
+use crate::printer::Printer;
+use crate::put::{ttl_arg, value_or_stdin};
+use crate::signals::Signals;
+use crate::write_session::WriteSession;
 
 const LONG_ABOUT: &str = "\
 Appends a record to a prefix, and prints its key: the prefix, followed by a position of 20 digits. \
 The cluster assigns the positions, which rise in commit order and have gaps. The command retries \
 through a failover, and never appends a record twice.
 
-Records are ordinary keys: `get` and `range` read them, `watch` follows them, and `del` trims them.
+Records are ordinary keys: `get` and `range` read them, and `watch` follows them. `trim` deletes the \
+oldest ones; a range delete could also remove the records of a longer prefix. For retention limits, \
+consumers and higher throughput, use `holdfast log`.
+
+With --lines, CRLF and a byte order mark are removed, and UTF-16 is converted to UTF-8. The command \
+waits for --timeout through an outage. A failure says which lines are stored, and which are in doubt.
 
 Without VALUE, or if VALUE is `-`, the value is read from stdin. After `--`, every argument is \
 taken literally, including `-`.";
@@ -50,7 +49,7 @@ pub struct Args {
     /// The value [default: stdin]
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Append each line of stdin, without its newline, as one record
+    /// Append each line of stdin, without its line ending, as one record
     #[arg(long, conflicts_with = "value")]
     lines: bool,
     /// Expire each record after this TTL (1s to 3650d), or slightly later
@@ -63,30 +62,31 @@ pub struct Args {
 }
 
 /// Appends records in order, and prints their keys.
-struct Appender<'a> {
-    client: &'a Client,
+struct Appender {
+    session: WriteSession,
+    printer: Printer,
     prefix: Bytes,
     life: Lifetime,
     format: Format,
-    /// Makes retries safe. It is opened again if it ends while stdin is idle.
-    session: Option<client::Session>,
     /// How many records the cluster has acknowledged.
     appended: u64,
+    /// How many further records may have been appended.
+    in_doubt: u64,
 }
 
 /// Runs `holdfast append`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
-    let is_stdin = |value: &OsString| value == "-" && !is_after_double_dash(std::env::args_os());
-    let value = match args.value {
-        Some(value) if !is_stdin(&value) => Some(bytes_of(value)),
-        _ if args.lines => None,
-        _ => Some(from_stdin()?),
-    };
-    let (prefix, life) = (bytes_of(args.prefix), args.ttl.unwrap_or_default());
+    let value = if args.lines { None } else { Some(value_or_stdin(args.value)?) };
     block_on(async {
-        let (cluster, format) = (args.connect.cluster()?, args.output.format);
-        let mut appender =
-            Appender { client: &cluster.client, prefix, life, format, session: None, appended: 0 };
+        let mut appender = Appender {
+            session: WriteSession::new(&args.connect, "holdfast append")?,
+            printer: Printer::stdout(),
+            prefix: bytes_of(args.prefix),
+            life: args.ttl.unwrap_or_default(),
+            format: args.output.format,
+            appended: 0,
+            in_doubt: 0,
+        };
         let result = match value {
             Some(value) => appender.append(&[value]).await,
             None => appender.append_lines().await,
@@ -94,27 +94,28 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         if appender.appended > 0 {
             crate::steps::record(format!("appended {}", counted(appender.appended, "record")));
         }
-        if let Some(session) = appender.session.filter(|_| result.is_ok()) {
-            // The records are stored, and a session that stays open expires after its TTL.
-            session.close().await.ok();
-        }
+        appender.session.close().await;
         result.map(|()| Exit::Done)
     })
 }
 
-impl Appender<'_> {
+impl Appender {
     async fn append_lines(&mut self) -> Result<(), Failure> {
-        let (sender, mut batches) = mpsc::channel(1);
-        std::thread::spawn(move || {
-            let mut stdin = std::io::BufReader::with_capacity(BATCH_BYTES, std::io::stdin().lock());
-            while let Some(batch) = read_batch(&mut stdin).transpose()
-                && sender.blocking_send(batch).is_ok()
-            {}
-        });
-        while let Some(batch) = batches.recv().await {
-            self.append(&batch?).await?;
-        }
-        Ok(())
+        let (mut signals, mut lines) = (Signals::catch()?, Lines::stdin());
+        let append_all = async {
+            while let Some(batch) = lines.next().await? {
+                self.append(&batch).await?;
+            }
+            Ok(())
+        };
+        let result = tokio::select! {
+            signal = signals.next() => Err(lines::interrupted(signal)),
+            result = append_all => result,
+        };
+        // A signal may have interrupted the wait for the last write to stdout.
+        self.printer.finish(Vec::new()).await;
+        let (stored, sent) = (self.appended, self.appended + self.in_doubt);
+        result.map_err(|failure| lines::explain(failure, stored, sent))
     }
 
     /// Appends `values`, in smaller batches if they exceed the cluster's limits together.
@@ -126,12 +127,18 @@ impl Appender<'_> {
                 Operation::put_sequential(self.life, self.prefix.clone(), value.clone())
             };
             let operations: Vec<Operation> = batch.iter().map(record).collect();
-            match self.session().await?.append_transaction(operations).await {
+            let session = self.session.get().await?;
+            self.in_doubt = batch.len() as u64;
+            let reply = session.append_transaction(operations).await;
+            if !reply.as_ref().is_err_and(|error| error.certainty() == Certainty::Unknown) {
+                self.in_doubt = 0;
+            }
+            match reply {
                 Err(error) if error.code() == ErrorCode::TooLarge && count > 1 => count /= 2,
                 reply => {
                     let reply = reply?;
                     self.appended += batch.len() as u64;
-                    self.report(&reply)?;
+                    self.printer.write(self.render(&reply)).await?;
                     values = rest;
                 }
             }
@@ -139,16 +146,7 @@ impl Appender<'_> {
         Ok(())
     }
 
-    async fn session(&mut self) -> Result<&client::Session, Failure> {
-        let ttl = Duration::from_millis(SESSION_TTL_MS_DEFAULT);
-        let session = match self.session.take().filter(|session| !session.is_lost()) {
-            Some(session) => session,
-            None => self.client.session(ttl, "holdfast append").await?,
-        };
-        Ok(self.session.insert(session))
-    }
-
-    fn report(&self, reply: &client::TransactionReply) -> Result<(), Failure> {
+    fn render(&self, reply: &client::TransactionReply) -> Vec<u8> {
         let (escaping, mut lines) = (Escaping::for_stdout(), Vec::new());
         for result in &reply.results {
             let OperationResult::Created(key) = result else { continue };
@@ -164,26 +162,6 @@ impl Appender<'_> {
             }
             lines.push(b'\n');
         }
-        Output::stdout().write(&lines).map(drop)
+        lines
     }
-}
-
-/// Waits for one line, and returns it with the complete lines that are buffered after it. Returns
-/// `None` at the end of the input.
-fn read_batch(input: &mut std::io::BufReader<impl Read>) -> Result<Option<Vec<Bytes>>, Failure> {
-    let mut batch = Vec::new();
-    while batch.is_empty() || input.buffer().contains(&b'\n') {
-        let (mut line, limit) = (Vec::new(), VALUE_BYTES_MAX as u64 + 1);
-        let read = input.by_ref().take(limit).read_until(b'\n', &mut line);
-        if read.map_err(|error| Failure::failed(format!("cannot read stdin: {error}")))? == 0 {
-            return Ok(None);
-        }
-        line.pop_if(|last| *last == b'\n');
-        if line.len() > VALUE_BYTES_MAX {
-            let message = format!("a line on stdin exceeds the limit of {VALUE_BYTES_MAX} bytes");
-            return Err(Failure::failed(message).hint("the lines before it were appended"));
-        }
-        batch.push(line.into());
-    }
-    Ok(Some(batch))
 }

@@ -35,6 +35,9 @@ const TOKEN_HELP: &str = "Authenticate with the token (from `holdfast user token
 const CONTEXT_HELP: &str = "Use this cluster from contexts.toml. Flags override its settings; \
     environment variables may add to them, but not contradict them [env: HOLDFAST_CONTEXT]";
 
+/// The limit to which the default of `--timeout` grows while the cluster is slow.
+const DEFAULT_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+
 const EMPTY_ARGUMENT: &str = "must not be empty; is a variable not set?";
 
 /// The connection flags of every client command.
@@ -141,6 +144,12 @@ impl ConnectArgs {
         !self.timeout_source.is_default
     }
 
+    /// The longest time that a request may take: `--timeout`, or the limit to which its default
+    /// grows.
+    pub(crate) fn timeout_max(&self) -> Duration {
+        if self.has_explicit_timeout() { self.timeout } else { DEFAULT_TIMEOUT_MAX }
+    }
+
     /// Whether `--endpoints` was passed on the command line.
     pub fn names_endpoints(&self) -> bool {
         self.endpoints.is_some()
@@ -210,6 +219,11 @@ pub fn revision_arg(text: &str) -> Result<u64, String> {
          write"
             .to_owned()
     })
+}
+
+/// Parses the position of a record or a message, for clap.
+pub(crate) fn position_arg(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_| "expected a position, which is a non-negative integer")
 }
 
 /// The `--stale` flag of read commands.

@@ -1,8 +1,12 @@
-//! Date formatting for command output.
+//! Formats and parses the times in output and arguments.
 
 use std::time::Duration;
 
 use time::OffsetDateTime;
+
+mod time_text;
+
+pub use time_text::parse_time;
 
 /// The Gregorian calendar repeats exactly after this many years.
 const YEARS_PER_CYCLE: u64 = 400;

@@ -17,7 +17,7 @@ pub enum Exit {
     Usage,
     /// 3: the key, lock, user or other object was not found.
     NotFound,
-    /// 4: the condition was false, or the lock was not acquired.
+    /// 4: the condition was false, the lock was not acquired, or the command was fenced.
     ConditionFalse,
     /// 5: the cluster is unreachable, has no leader, or timed out.
     Unavailable,
@@ -115,7 +115,8 @@ fn exit_of(error: &Error) -> Exit {
     if error.code() == ErrorCode::BadRequest && !matches!(error, Error::Refused(_)) {
         return Exit::Usage;
     }
-    if matches!(error.code(), ErrorCode::ConditionFailed | ErrorCode::NotHolder) {
+    if matches!(error.code(), ErrorCode::ConditionFailed | ErrorCode::NotHolder | ErrorCode::Fenced)
+    {
         return Exit::ConditionFalse;
     }
     let unavailable = matches!(
@@ -171,6 +172,14 @@ fn hint_of(error: &Error) -> Option<&'static str> {
         ErrorCode::Compacted | ErrorCode::FutureRevision => {
             Some("`holdfast status` shows the current revision and how much history is retained")
         }
+        ErrorCode::Fenced => Some(
+            "run one command at a time with each name for --as; moving or forgetting the name, or \
+             deleting or restoring the log, also ends the command",
+        ),
+        ErrorCode::MessagesMissed => Some(
+            "--skip-missed continues at the oldest retained message; `holdfast log retain` shows \
+             how much the log retains",
+        ),
         ErrorCode::NotACounter => Some(
             "a counter is a 64-bit decimal number without a trailing newline; `echo 5 | holdfast put KEY -` stores a newline, so use `holdfast put KEY 5`",
         ),

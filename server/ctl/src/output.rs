@@ -75,7 +75,8 @@ impl TypedValueParser for FormatParser {
         word: &OsStr,
     ) -> Result<Format, clap::Error> {
         const NO_TABLE: &str = "this command supports plain and json; table output is available \
-            for `range`, `get`, `history`, `locks list`, `quota list`, `status` and `member list`";
+            for `range`, `get`, `history`, `locks list`, `log list`, `quota list`, `status` and \
+            `member list`";
         let reject_table = |word| if word == "table" { Err(NO_TABLE) } else { Ok(()) };
         StringValueParser::new().try_map(reject_table).parse_ref(command, argument, word)?;
         EnumValueParser::new().parse_ref(command, argument, word)

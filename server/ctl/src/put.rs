@@ -241,6 +241,16 @@ pub(crate) fn from_stdin() -> Result<Bytes, Failure> {
     Ok(Bytes::from(value))
 }
 
+/// Returns the value in an optional argument. Without one, or for `-`, reads stdin.
+pub(crate) fn value_or_stdin(argument: Option<OsString>) -> Result<Bytes, Failure> {
+    match argument {
+        Some(value) if value != "-" || is_after_double_dash(std::env::args_os()) => {
+            Ok(bytes_of(value))
+        }
+        _ => from_stdin(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,9 +3,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
-use protocol::Operation;
 use support::text::{self, ReadError};
 
+use self::json::Transaction;
 use self::script::Script;
 use crate::connect::{ConnectArgs, block_on};
 use crate::outcome::{Exit, Failure};
@@ -54,6 +54,10 @@ minimum and maximum revision, for example with `mod_revision_min`. A `put` can s
 (`\"ttl_ms\": 60000`) or attach the key to a `session`. Write binary data as hex in a field whose \
 name ends in `_hex`, as in the output of `-o json`.
 
+An `append` adds a record to a prefix, as `holdfast append` does: \
+{\"append\": {\"prefix\": \"orders/\", \"value\": \"paid\"}}. A transaction with an `append` \
+may have a `require`, but no `if` or `put_sequential`.
+
 The exit code is 4 in two cases: a condition of a top-level `if` was false, so its else branch \
 ran (FAILURE, which is not an error); or a `require` was false, so nothing was changed.";
 
@@ -79,28 +83,33 @@ pub struct Args {
 
 /// Runs `holdfast txn`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let operations =
+    let Transaction { operations, is_append } =
         if args.file.is_none() && io::stdin().is_terminal() { prompt()? } else { read(args)? };
     let request = async {
         let client = args.connect.cluster()?.client;
-        Ok(client.transaction(operations.iter().cloned()).await?)
+        let operations = operations.iter().cloned();
+        if is_append {
+            Ok(client.append_transaction(operations).await?)
+        } else {
+            Ok(client.transaction(operations).await?)
+        }
     };
     let reply = block_on(request)?;
     report::write(&operations, &reply, args.output.format)
 }
 
 /// Prompts for the three blocks of a transaction at the terminal.
-fn prompt() -> Result<Vec<Operation>, Failure> {
+fn prompt() -> Result<Transaction, Failure> {
     let lines = io::stdin().lines().map(|line| line.map_err(|error| unreadable("stdin", &error)));
     let mut script = Script { name: "stdin", lines, number: 0 };
     let operation = script.read(|what| {
         // A failed write to stderr cannot be reported anywhere.
         writeln!(io::stderr(), "{what}").ok();
     })?;
-    Ok(vec![operation])
+    Ok(Transaction { operations: vec![operation], is_append: false })
 }
 
-fn read(args: &Args) -> Result<Vec<Operation>, Failure> {
+fn read(args: &Args) -> Result<Transaction, Failure> {
     let (name, text) = match &args.file {
         Some(path) => (path.display().to_string(), text::read(path, INPUT_MIB_MAX)),
         None => ("stdin".to_owned(), text::read_from(io::stdin(), INPUT_MIB_MAX)),
@@ -115,13 +124,13 @@ fn read(args: &Args) -> Result<Vec<Operation>, Failure> {
         return Err(Failure::usage(format!("{name} is empty; expected a transaction")));
     }
     if text.trim_start().starts_with(['[', '{']) {
-        return json::operations(&name, &text);
+        return json::transaction(&name, &text);
     }
     let lines = text.lines().map(|line| Ok(line.to_owned()));
     let mut script = Script { name: &name, lines, number: 0 };
     let operation = script.read(|_| {})?;
     script.end()?;
-    Ok(vec![operation])
+    Ok(Transaction { operations: vec![operation], is_append: false })
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {

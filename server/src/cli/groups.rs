@@ -6,14 +6,15 @@ use std::fmt::Write;
 use clap::Command;
 
 /// Each heading with its commands, in display order.
-pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Keys",
         &[
-            "put", "append", "get", "del", "range", "count", "txn", "watch", "tail", "history",
-            "compact",
+            "put", "append", "trim", "get", "del", "range", "count", "txn", "watch", "tail",
+            "history", "compact",
         ],
     ),
+    ("Logs", &["log"]),
     ("Locks, sessions and elections", &["lock", "locks", "session", "elect"]),
     ("ZooKeeper API", &["znode"]),
     ("Nodes and cluster", &["dev", "serve", "config", "status", "top", "member", "quota"]),

@@ -1,5 +1,7 @@
 //! Tests of `holdfast append`, and of records under permissions, quotas and restores.
 
+use rustix::process::Signal;
+
 use crate::support::{Dir, Node, run_with_input, words};
 
 /// Appends a record, and returns its position.
@@ -127,4 +129,72 @@ fn failure_after_some_lines_counts_the_appended_records() {
     lines.write(b"b\n");
     let failed = lines.finish().expect(1, &["appended 1 record, but", "quota exceeded"]);
     assert!(!failed.stderr.contains("not applied"), "{failed:?}");
+}
+
+fn values(node: &Node, prefix: &str) -> Vec<String> {
+    let records = node.text(&["range", prefix]);
+    records.split_terminator('\n').map(|it| it.split_once('\t').unwrap().1.to_owned()).collect()
+}
+
+/// Regression: the documented range delete for `account-1` also emptied `account-10`.
+#[test]
+fn trim_deletes_only_the_older_records_of_its_prefix() {
+    let node = Node::start();
+    let append = |prefix, value| node.text(&["append", prefix, value]);
+    append("account-10", "other");
+    append("account-1", "old");
+    append("account-100", "another");
+    let kept = append("account-1", "kept");
+    let trim = ["trim", "account-1", "--before", kept.trim().strip_prefix("account-1").unwrap()];
+    assert_eq!(node.text(&trim), "deleted 1\n");
+    assert_eq!(node.text(&trim), "deleted 0\n");
+    assert_eq!(values(&node, "account-1"), ["another", "other", "kept"]);
+}
+
+/// Regression: the session had a TTL of 10 s, so a longer outage ended the command despite its
+/// timeout.
+#[test]
+fn lines_continue_exactly_once_after_an_outage_that_is_shorter_than_the_timeout() {
+    let mut node = Node::start();
+    let mut lines = node.spawn(&words("append log/ --lines --timeout 10m"));
+    lines.write(b"a\n");
+    lines.read_line();
+    node.kill();
+    lines.write(b"b\n");
+    // This request measures an outage that is longer than the former TTL.
+    node.run(&words("get k --timeout 11s")).expect(5, &[]);
+    node.start_again();
+    lines.read_line();
+    drop(lines.0.stdin.take());
+    lines.finish().expect(0, &[]);
+    assert_eq!(values(&node, "log/"), ["a", "b"]);
+}
+
+/// Regression: no failure said which lines were stored.
+#[test]
+fn oversized_line_and_signal_name_the_stored_lines() {
+    let node = Node::start_with(&["--value-bytes-max", "16KiB"]);
+    let input = format!("a\nb\n{}\nc\n", "x".repeat(17 << 10));
+    run_with_input(&mut node.client(&words("append log/ --lines")), input.as_bytes())
+        .expect(1, &["too_large", "lines 1 to 2 are stored, and no later line is stored"]);
+    assert_eq!(values(&node, "log/"), ["a", "b"]);
+
+    let mut lines = node.spawn(&words("append log/ --lines --timeout 60s"));
+    lines.write(b"d\n");
+    lines.read_line();
+    lines.stop(Signal::INT).expect(130, &["line 1 is stored, and no later line is stored"]);
+}
+
+/// Regression: records kept the carriage return and the byte order mark, and UTF-16 was garbled.
+#[test]
+fn windows_files_give_the_same_records_as_a_clean_file() {
+    let node = Node::start();
+    let append =
+        |input: &[u8]| run_with_input(&mut node.client(&words("append log/ --lines")), input);
+    let text = "\u{feff}one\r\nzwölf\r\n";
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    append(text.as_bytes()).expect(0, &[]);
+    append(&utf16).expect(0, &[]);
+    append(&utf16[2..]).expect(2, &["UTF-16", "no line is stored"]);
+    assert_eq!(values(&node, "log/"), ["one", "zwölf", "one", "zwölf"]);
 }

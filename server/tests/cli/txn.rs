@@ -55,6 +55,37 @@ fn json_transaction_returns_json_results() {
     assert_eq!(node.run(&["get", "count"]).text(), "7\n", "the transaction changed nothing");
 }
 
+/// Regression: `txn` had no `append`, and its sequential put landed behind the last record.
+#[test]
+fn append_follows_the_last_record_atomically() {
+    let node = start();
+    let mut lines = node.client(&["append", "log/", "--lines"]);
+    run_with_input(&mut lines, &b"earlier\n".repeat(50)).expect(0, &[]);
+    let append = json!({ "append": { "prefix": "log/", "value": "paid" } });
+    let input = json!([{ "require": { "key": "city", "value": "Bonn" } }, append, { "del": { "key": "city" } }]);
+    let done = txn(&node, &["-o", "json"], input.to_string().as_bytes()).expect(0, &[]).json();
+    txn(&node, &[], input.to_string().as_bytes()).expect(4, &["condition_failed"]);
+    let (records, key) =
+        (node.text(&["range", "log/"]), done["results"][1]["key"].as_str().unwrap());
+    assert_eq!(records.lines().skip(50).collect::<Vec<_>>(), [format!("{key}\tpaid")]);
+
+    let put = txn(&node, &[], br#"{"put_sequential": {"prefix": "log/", "value": "late"}}"#);
+    assert!(node.text(&["range", "log/"]).starts_with(&records), "{put:?}");
+}
+
+#[test]
+fn append_excludes_an_if_and_a_sequential_put() {
+    let record = json!({ "prefix": "log/", "value": "v" });
+    for (input, path) in [
+        (json!([{ "append": record }, { "if": [] }]), ".[1]"),
+        (json!([{ "put_sequential": record }, { "append": record }]), ".[0]"),
+        (json!({ "if": [], "else": [{ "append": record }] }), ".else[0]"),
+    ] {
+        run_with_input(&mut holdfast(&["txn"]), input.to_string().as_bytes())
+            .expect(2, &[path, "with an `append`"]);
+    }
+}
+
 #[test]
 fn invalid_input_exits_with_2_before_connecting() {
     for (input, parts) in [

@@ -126,6 +126,11 @@ fn contradicting_flags_are_bad_usage() {
         &["get", "--raw", "--prefix", "p"],
         &["count", "p", "--prefix", "q"],
         &["status", "--ready", "-o", "json"],
+        &["log", "append", "l", "v", "--lines"],
+        &["log", "append", "l", "--lines", "--after", "3"],
+        &["log", "append", "l", "v", "--as", "p", "--after", "3"],
+        &["log", "read", "l", "--from", "3", "--since", "1h ago"],
+        &["log", "forget", "l", "--consumer", "c", "--producer", "p"],
     ];
     for arguments in contradictions {
         run(&mut holdfast(arguments)).expect(2, &["error: ", "cannot be used with"]);
@@ -183,6 +188,12 @@ fn empty_keys_names_and_endpoints_are_bad_usage() {
         &["tail", "--as", ""],
         &["tail", "--forget", ""],
         &["elect", "", "v"],
+        &["trim", "", "--before", "3"],
+        &["log", "append", "", "v"],
+        &["log", "append", "l", "v", "--as", ""],
+        &["log", "read", "l", "--as", ""],
+        &["log", "list", "--prefix", ""],
+        &["log", "delete", ""],
         &["get", "k", "--endpoints", ""],
     ];
     for arguments in commands {
@@ -200,6 +211,10 @@ fn out_of_range_values_are_reported_with_flag_and_valid_range() {
     run(&mut holdfast(&["lock", "n", "--ttl", "0s", "--", "true"])).expect(2, &["--ttl", "24h"]);
     run(&mut holdfast(&["range", "--limit", "0"])).expect(2, &["--limit"]);
     run(&mut holdfast(&["history", "k", "--limit", "0"])).expect(2, &["--limit"]);
+    run(&mut holdfast(&["log", "read", "l", "--from", "last"])).expect(2, &["--from", "`end`"]);
+    run(&mut holdfast(&["log", "read", "l", "--since", "2026-03-14 09:26"])).expect(2, &["zone"]);
+    run(&mut holdfast(&["log", "retain", "l", "--age", "7"])).expect(2, &["--age", "`none`"]);
+    run(&mut holdfast(&["log", "delete", "a\tb"])).expect(2, &["control characters"]);
     run(&mut holdfast(&["dev", "--nodes", "10"])).expect(2, &["--nodes", "1..=9"]);
     run(&mut holdfast(&["dev", "--base-port", "65507"])).expect(2, &["--base-port"]);
     run(&mut holdfast(&["dev", "--io", "fast"])).expect(2, &["--io", "auto, uring or syscall"]);
@@ -246,6 +261,11 @@ fn unreachable_cluster_exits_with_5_and_a_hint() {
         &["lock", "l"],
         &["lock", "l", "--", "echo", "ran"],
         &["session"],
+        &["trim", "p", "--before", "3"],
+        &["log", "append", "l", "v"],
+        &["log", "append", "l", "--lines"],
+        &["log", "read", "l", "--follow"],
+        &["log", "list", "-o", "json"],
         &["elect", "--observe", "e"],
         &["status"],
         &["status", "--ready"],

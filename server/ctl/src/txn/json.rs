@@ -12,13 +12,37 @@ use super::super::outcome::Failure;
 mod input;
 mod unique;
 
+const APPEND_RULE: &str = "no `if` or `put_sequential` in a transaction with an `append`; a `require` can replace an `if`";
+
 type Result<T> = std::result::Result<T, Failure>;
 
-/// Parses the operations in `text`. `name` identifies the input in error messages.
-pub(super) fn operations(name: &str, text: &str) -> Result<Vec<Operation>> {
+/// A parsed transaction.
+pub(super) struct Transaction {
+    pub(super) operations: Vec<Operation>,
+    /// Whether each [`Operation::PutSequential`] appends a record.
+    pub(super) is_append: bool,
+}
+
+/// Parses the transaction in `text`. `name` identifies the input in error messages.
+pub(super) fn transaction(name: &str, text: &str) -> Result<Transaction> {
     let value = unique::parse(text).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
     let all = JsonValue::top(name, &value);
-    if value.is_object() { Ok(vec![operation(&all)?]) } else { list(&all, operation) }
+    let inputs = if value.is_object() { vec![all] } else { all.list()? };
+    let operations = inputs.iter().map(operation).collect::<Result<_>>()?;
+    let find = |field| inputs.iter().find(|input| input.value.get(field).is_some());
+    let is_append = find("append").is_some();
+    if is_append && let Some(other) = find("if").or_else(|| find("put_sequential")) {
+        return Err(other.expected(APPEND_RULE));
+    }
+    Ok(Transaction { operations, is_append })
+}
+
+/// Parses an operation in a branch of an `if`.
+fn branch_operation(input: &JsonValue<'_>) -> Result<Operation> {
+    if input.value.get("append").is_some() {
+        return Err(input.expected(APPEND_RULE));
+    }
+    operation(input)
 }
 
 fn list<T>(input: &JsonValue<'_>, read: impl Fn(&JsonValue<'_>) -> Result<T>) -> Result<Vec<T>> {
@@ -29,7 +53,8 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
     let mut fields = input.fields()?;
     let operation = if let Some(conditions) = fields.take("if") {
         let conditions = list(&conditions, condition)?;
-        let mut branch = |name| fields.take(name).map_or(Ok(vec![]), |then| list(&then, operation));
+        let mut branch =
+            |name| fields.take(name).map_or(Ok(vec![]), |then| list(&then, branch_operation));
         Operation::If { conditions, then: branch("then")?, otherwise: branch("else")? }
     } else if let Some(required) = fields.take("require") {
         Operation::Require(condition(&required)?)
@@ -45,7 +70,7 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
         Operation::Delete(range)
     } else if let Some(add) = fields.take("add") {
         self::add(&add)?
-    } else if let Some(put) = fields.take("put_sequential") {
+    } else if let Some(put) = fields.take("append").or_else(|| fields.take("put_sequential")) {
         let (prefix, value, life) = self::put(&put, "prefix")?;
         Operation::PutSequential { prefix, value, life }
     } else if let Some(advance) = fields.take("advance") {
@@ -58,7 +83,7 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
 }
 
 /// Parses the key, value and lifetime of a put. `key` names the JSON field to read the key from:
-/// `key` for a plain put, or `prefix` for a sequential put.
+/// `key` for a plain put, or `prefix` for an append or a sequential put.
 fn put(input: &JsonValue<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
     let mut fields = input.fields()?;
     let key = fields.take_key(key)?.ok_or_else(|| fields.missing_field_error())?;
@@ -187,7 +212,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> std::result::Result<Vec<Operation>, String> {
-        operations("stdin", text).map_err(|failure| failure.message)
+        transaction("stdin", text).map(|it| it.operations).map_err(|failure| failure.message)
     }
 
     #[test]
@@ -247,7 +272,7 @@ mod tests {
             (
                 "[{}]",
                 ".[0]: found `{}`",
-                "`if`, `require`, `put`, `get`, `del`, `add`, `put_sequential` or `advance`",
+                "`if`, `require`, `put`, `get`, `del`, `add`, `append`, `put_sequential` or `advance`",
             ),
             ("[{\"set\": 1}]", ".[0]: found `{\"set\":1}`", "`put`"),
             (r#"{"put": {"key": "k"}}"#, r#".put: found `{"key":"k"}`"#, "`value`"),
