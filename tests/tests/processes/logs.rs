@@ -44,7 +44,7 @@ async fn ready(cluster: &Cluster) -> Client {
 async fn read_all(log: &Log) -> Vec<Message> {
     let (mut reader, mut all) = (log.reader(LogStart::Beginning), Vec::new());
     loop {
-        let messages = reader.try_next().await.unwrap();
+        let messages = reader.try_next().await.expect("the log is readable");
         if messages.is_empty() {
             return all;
         }
@@ -84,7 +84,7 @@ async fn consume(client: &Client) -> Result<(), Error> {
 
 async fn copy_next(consumer: &mut Consumer) -> Result<(), Error> {
     let values: Vec<_> = consumer.next().await?.into_iter().map(|it| it.value).collect();
-    let add = Operation::add("copied", values.len().try_into().unwrap());
+    let add = Operation::add("copied", values.len().try_into().expect("a page is short"));
     consumer.commit(Commit::new().with(add).append("copy", values)).await
 }
 
@@ -97,7 +97,7 @@ fn start_pipeline(cluster: &Cluster) -> [JoinHandle<()>; 2] {
             loop {
                 let ended =
                     if is_producer { produce(&client).await } else { consume(&client).await };
-                let error = ended.unwrap_err();
+                let error = ended.expect_err("only an error ends the client");
                 assert_eq!(error.code(), ErrorCode::Fenced, "{error}");
             }
         })
@@ -107,13 +107,14 @@ fn start_pipeline(cluster: &Cluster) -> [JoinHandle<()>; 2] {
 /// Drops a task with its requests in flight, and asserts that it had not failed.
 async fn abandon(task: JoinHandle<()>) {
     task.abort();
-    let ended = task.await.unwrap_err();
+    let ended = task.await.expect_err("the task never returns");
     assert!(ended.is_cancelled(), "{ended}");
 }
 
 /// Waits until `more` further messages have passed the pipeline that ends in `copy`.
 async fn progress(source: &Log, copy: &Log, more: u64) {
-    let target = source.status().await.unwrap().map_or(0, |status| status.messages) + more;
+    let status = source.status().await.expect("a majority is running");
+    let target = status.map_or(0, |status| status.messages) + more;
     until("the pipeline makes progress", async || count(copy).await >= target).await;
 }
 
@@ -194,6 +195,7 @@ fn member_that_installs_a_snapshot_has_the_messages_cursors_and_trims_of_a_log()
         // These 20 MB recycle the entries that the follower lacks, and retention trims most of them.
         let filler = client.log("filler");
         filler.retain(LogRetention { age_ms: 0, bytes: 512 << 10 }).await.unwrap();
+        let trimmed = filler.append(["first"]).await.unwrap().start;
         for round in 0..200_u8 {
             filler.append([vec![round; 100 << 10]]).await.unwrap();
         }
@@ -209,7 +211,7 @@ fn member_that_installs_a_snapshot_has_the_messages_cursors_and_trims_of_a_log()
         until("the restored member leads", leads).await;
         assert!(read_all(&log).await == before[105..], "the retained messages differ");
         assert!(read_all(&filler).await.pop().unwrap().value == vec![199; 100 << 10]);
-        let mut late = log.reader(LogStart::Position(before[104].position));
+        let mut late = filler.reader(LogStart::Position(trimmed));
         assert_eq!(late.try_next().await.unwrap_err().code(), ErrorCode::MessagesMissed);
         // The epochs survive, until successors fence them.
         producer.send(message(510)).await.unwrap().await.unwrap();

@@ -129,10 +129,16 @@ impl Reader {
                 process.count("log-merged-batch", name);
             }
         }
-        for Delivery { index, position } in &deliveries {
-            if *position < sent.trimmed_below {
-                return Err(format!("position {position} of {name} was read after its trim"));
-            }
+        // A trim within a batch hides its older messages only from a read of the beginning.
+        let oldest = if self.start == LogStart::Beginning {
+            deliveries.first().map(|delivery| delivery.position)
+        } else {
+            page.batches.first().map(|batch| batch.position)
+        };
+        if let Some(position) = oldest.filter(|position| *position < sent.trimmed_below) {
+            return Err(format!("position {position} of {name} was read after its trim"));
+        }
+        for Delivery { index, .. } in &deliveries {
             self.advance(*index).map_err(|reason| format!("a reader of {name} {reason}"))?;
         }
         if !sent.wait && !page.more {
