@@ -132,8 +132,8 @@ impl Client {
             let mut keys: Vec<Bytes> = page.items.into_iter().map(|item| item.key).collect();
             keys.retain(|key| record_position(&prefix, key).is_some());
             for chunk in keys.chunks(chunk_records) {
-                let deletes: Vec<_> = chunk.iter().cloned().map(Operation::delete).collect();
-                for result in self.transaction(deletes).await?.results {
+                let operations: Vec<_> = chunk.iter().cloned().map(Operation::delete).collect();
+                for result in self.transaction(operations).await?.results {
                     if let OperationResult::Deleted(count) = result {
                         deleted += count;
                     }

@@ -309,7 +309,7 @@ fn trim_leaves_names_that_start_with_its_own() {
         assert_eq!(client.logs(KeyRange::prefix("account-")).await.unwrap().len(), 2);
 
         client.append_batch("account-10", ["a", "b"]).await.unwrap();
-        let records = client.append_batch("account-1", ["c"; 2_500]).await.unwrap();
+        let records = client.append_batch("account-1", vec!["c"; 2_500]).await.unwrap();
         assert_eq!(client.trim_records("account-1", 0).await, Ok(0));
         assert_eq!(client.trim_records("account-1", records.end - 1).await, Ok(2_499));
         assert_eq!(client.count(0, KeyRange::prefix("account-")).await.unwrap().count, 3);
