@@ -175,7 +175,8 @@ impl LogWrite {
     /// Returns whether the write may be sent again after an attempt with an unknown outcome.
     pub fn is_idempotent(&self) -> bool {
         let mut actions = self.log_operations.iter().map(|operation| &operation.action);
-        let is_repeatable = |it: &LogAction| matches!(it, LogAction::Open { .. } | LogAction::Trim { .. });
+        let is_repeatable =
+            |it: &LogAction| matches!(it, LogAction::Open { .. } | LogAction::Trim { .. });
         self.origin.session != 0
             || matches!(actions.clone().next(), Some(LogAction::Advance { .. }))
             || self.operations.is_empty() && actions.all(is_repeatable)
@@ -239,5 +240,3 @@ impl LogStart {
         }
     }
 }
-
-

@@ -201,7 +201,11 @@ impl<'a> Batch<'a> {
 
     /// Returns the position of the first message that has at least `position_min` and `time_ms_min`,
     /// given the batch's position and time. Visits only the spans.
-    pub fn seek(&self, (position, time_ms): (u64, u64), (position_min, time_ms_min): (u64, u64)) -> Option<u64> {
+    pub fn seek(
+        &self,
+        (position, time_ms): (u64, u64),
+        (position_min, time_ms_min): (u64, u64),
+    ) -> Option<u64> {
         self.spans().find_map(|span| {
             let last = position.checked_sub(span.distance)?;
             let is_match = last >= position_min && time_ms.saturating_sub(span.age) >= time_ms_min;
@@ -231,7 +235,11 @@ impl Messages {
         let value = read_value(batch, &mut self.message_offset)?;
         self.left -= 1;
         self.span.count -= 1;
-        Ok(Some(PackedMessage { position, time_ms: self.time_ms.saturating_sub(self.span.age), value }))
+        Ok(Some(PackedMessage {
+            position,
+            time_ms: self.time_ms.saturating_sub(self.span.age),
+            value,
+        }))
     }
 }
 
@@ -266,7 +274,8 @@ pub fn merge_batches(batches: &[(u64, u64, &[u8])]) -> Result<Bytes, BatchError>
         };
         for span in batch.spans() {
             let distance = below(last_position, position, span.distance)?;
-            Span { distance, age: below(last_time_ms, time_ms, span.age)?, ..span }.write(&mut spans);
+            Span { distance, age: below(last_time_ms, time_ms, span.age)?, ..span }
+                .write(&mut spans);
         }
         span_count += batch.summary.spans;
         messages.push(bytes.get(batch.messages_offset..).unwrap_or_default());

@@ -142,7 +142,9 @@ impl LogResponse {
                 out.put_u32_le(*bytes_max);
             }
             LogResponse::Page(page) => {
-                out.reserve(page.batches.iter().map(StoredBatch::encoded_bytes).sum::<usize>() + 32);
+                out.reserve(
+                    page.batches.iter().map(StoredBatch::encoded_bytes).sum::<usize>() + 32,
+                );
                 for number in [page.id, page.start, page.next] {
                     out.put_u64_le(number);
                 }

@@ -46,6 +46,9 @@ pub(crate) async fn snapshot(
         let users = summary.users_without_password.join(", ");
         tracing::warn!(users, "the etcd snapshot omits {omitted}; {}", ExportSummary::ADVICE);
     }
+    if export.omits_logs() {
+        tracing::warn!("the etcd snapshot omits all logs; {}", ExportSummary::ADVICE);
+    }
     // The version is the only text of a response that `etcdctl snapshot save` prints. Semantic
     // versioning ignores what follows the plus sign.
     let version = match summary.omitted_znodes {
@@ -108,6 +111,14 @@ impl Source for Node {
                 return Ok(all);
             }
         }
+    }
+
+    async fn counter(&mut self) -> Result<u64, Status> {
+        let reply = self.0.execute(Request::Figures).await?.response;
+        let OpResult::Response(Response::Figures(figures)) = reply else {
+            return Err(unexpected_reply());
+        };
+        Ok(figures.iter().find(|it| it.name == "fencing_token").map_or(0, |it| it.value))
     }
 }
 

@@ -35,6 +35,12 @@ mutants! {
     AppendRepeated,
     /// An append reports the position of its last record as that of its first.
     AppendMisreported,
+    /// A write of a log that a producer or a consumer sends again is executed again.
+    LogBatchRepeated,
+    /// A fenced producer or consumer can still advance its cursor.
+    LogEpochIgnored,
+    /// A reader that a trim has overtaken continues without an error.
+    LogTrimUnreported,
     /// Snapshots omit the cached responses of sessions (P44).
     SnapshotWithoutAnswers,
     /// Snapshots omit the locks (P46).

@@ -7,6 +7,7 @@
 mod document;
 mod etcd;
 mod list;
+mod logs;
 mod metric;
 mod revocation;
 mod snapshot;

@@ -40,6 +40,7 @@ mod latency;
 mod levels;
 pub mod link;
 pub mod log_store;
+mod logs;
 mod members;
 pub mod membership;
 mod memory;

@@ -32,6 +32,7 @@ use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::levels::FeatureLevels;
 use crate::log_store::stored_of;
+use crate::logs::LogUpkeep;
 use crate::members::{self, AutomaticChanges, Placement, Promoter};
 use crate::membership::{ClusterId, LocalMembership};
 use crate::memory::MemoryBudget;
@@ -125,6 +126,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     replays: Replays,
     deadlines: Deadlines,
     key_expiry: KeyExpiry,
+    logs: LogUpkeep,
     notifier: Notifier,
     availability: AvailabilityMonitor,
     freshness: Freshness,
@@ -218,6 +220,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             replays: Replays::default(),
             deadlines: Deadlines::default(),
             key_expiry: KeyExpiry::default(),
+            logs: LogUpkeep::new(entry_bytes_max),
             notifier: Notifier::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes),
             compactor: Compactor::new(options.history),
@@ -377,7 +380,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         };
         let (level, application_keys) = {
             let state = self.state.read();
-            let end = state.access_control().hides_reserved_keys().then_some(state::RESERVED_KEYS);
+            let (hides_logs, hides_reserved) =
+                (state.access_control().hides_logs(), state.access_control().hides_reserved_keys());
+            let end = hides_logs
+                .then_some(state::LOG_KEYS)
+                .or(hides_reserved.then_some(state::RESERVED_KEYS));
             (state.level(), state.count(b"", end))
         };
         let history = retained.into_iter().flat_map(|retained| {

@@ -66,6 +66,9 @@ pub(crate) enum Purpose {
     History(u64),
     /// The values are a run of the feed, or belong to it. The second field reads that run.
     Feed(FeedReader, ValueRequest),
+    /// The values are small batches of a log that the leader merges. The field is the number of the
+    /// read.
+    Merge(u64),
     /// The values are in a corrupt log file and are being checked for repair.
     Repair,
     /// A peer has requested the value, because its own copy is unreadable. The fields are the peer,
@@ -94,6 +97,7 @@ impl Purpose {
             | Purpose::Snapshot(_)
             | Purpose::History(_)
             | Purpose::Feed(..)
+            | Purpose::Merge(_)
             | Purpose::Repair
             | Purpose::Peer(..) => CachePolicy::Once,
         }

@@ -280,6 +280,7 @@ impl View<'_> {
             Ok(Step::Done(Reply::NeedsLog(_))) => {
                 failed(Error::not_done(ErrorCode::Unavailable, "the transaction needs the log"))
             }
+            Ok(Step::Done(Reply::Waits(wait))) => QueryStep::Unfinished(Query::log(wait.read)),
             Ok(Step::NeedsValues(fetch)) => QueryStep::Lacks(*fetch),
             Ok(Step::Unfinished(query)) => QueryStep::Unfinished(query),
             Err(error) => failed(explain(query.applied_revision(), error)),

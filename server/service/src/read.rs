@@ -19,7 +19,7 @@ use engine::Reader;
 use engine::tree::Hint;
 use protocol::{
     ConsumerOffset, Error, ErrorCode, Filter, HistoryReply, Item, ItemRef, KeyChange, KeyRange,
-    RangeReply, Response, Scan, Watch,
+    LogRead, RangeReply, Response, Scan, Watch,
 };
 use state::mutant::{self, Mutant};
 use state::{ApplyBudget, ItemRef as StoredItem, RevisionError, State, ValueRef};
@@ -37,6 +37,7 @@ mod fetch;
 mod kv;
 mod lease_page;
 mod locks;
+mod log;
 mod packed;
 mod page;
 mod range;
@@ -51,6 +52,7 @@ pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
 pub use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
+pub(crate) use log::LogWait;
 use page::Page;
 pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
@@ -92,6 +94,10 @@ pub enum Query {
     },
     /// Reads the changes to a key range.
     Watch(Watch),
+    /// Reads one page of a log.
+    Log(Box<LogRead>),
+    /// Lists one page of the logs whose names are in this range.
+    Logs(KeyRange),
     /// Builds the results of an applied transaction.
     Transaction(TxnRecord),
     /// Evaluates a native transaction without writes, and builds its results.
@@ -154,6 +160,8 @@ pub(crate) enum Reply {
     Result(OpResult),
     /// This node cannot decide the transaction locally, so the caller must propose it.
     NeedsLog(Box<ReadOnlyTxn>),
+    /// The caller must wait for a log's next message, and then read again.
+    Waits(Box<LogWait>),
 }
 
 /// What the steps under one state lock require of the node.
@@ -179,11 +187,12 @@ impl<T> Step<T> {
 }
 
 impl Step<Reply> {
-    /// Returns the memory of a key-value result after this step. The size of any other result is
-    /// [checked](answer_exceeds) before its step.
+    /// Returns the memory of a key-value result or of a log's page after this step. The size of any
+    /// other result is [checked](answer_exceeds) before its step.
     pub(crate) fn result_bytes(&self) -> usize {
         match self {
             Step::Done(Reply::Result(OpResult::Kv(result))) => result.estimated_bytes(),
+            Step::Done(Reply::Result(result @ OpResult::Log(_))) => result.estimated_bytes(),
             Step::Done(_) => 0,
             Step::NeedsValues(fetch) => fetch.result_bytes(),
             Step::Unfinished(query) => query.result_bytes(),
@@ -217,6 +226,13 @@ impl Query {
     /// Creates a query for one key at `revision`.
     pub fn get(key: Bytes, revision: u64) -> Query {
         Query::Get { key, revision, hint: Hint::NONE }
+    }
+
+    /// Creates the query for a page of a log.
+    pub(crate) fn log(mut read: LogRead) -> Query {
+        // Copy the name: a slice would keep the whole receive buffer alive while the read waits.
+        read.log = Bytes::copy_from_slice(&read.log);
+        Query::Log(Box::new(read))
     }
 
     /// Creates the query for a key-value operation without writes.
@@ -319,6 +335,10 @@ impl View<'_> {
                 usage.budget.spend(watch_cost(self.state, &watch));
                 let events = self.read_events(&watch, PageEnd::FULL, WatchPolicy::Native)?;
                 events.map(|it| Reply::of(it.into_page()))
+            }
+            Query::Log(read) => self.read_log(*read, &mut usage.budget)?,
+            Query::Logs(names) => {
+                Step::Done(Reply::Result(self.list_logs(&names, &mut usage.budget)))
             }
             Query::Transaction(record) => {
                 self.transaction_results(&record, &mut usage.budget)?.map(Reply::of)
@@ -515,11 +535,14 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         }
         Query::Lease(query) => return query.exceeds(state, bytes_max),
         // Never report these replies as too large: their size is bounded, and an applied
-        // transaction must always get its reply. A key-value query is checked after each step.
+        // transaction must always get its reply. A key-value query and a log's page are checked after
+        // each step.
         Query::Count(_)
         | Query::Kv(_)
         | Query::KvGet { .. }
         | Query::LeasePage { .. }
+        | Query::Log(_)
+        | Query::Logs(_)
         | Query::Quotas
         | Query::ReadOnly(_)
         | Query::Readers

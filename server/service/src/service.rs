@@ -7,7 +7,7 @@ use std::time::Duration;
 use engine::Reader;
 use engine::disk::Disk;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use protocol::{Error, ErrorCode, LeaderHint, Limits, Members, Response};
+use protocol::{Error, ErrorCode, LeaderHint, Limits, LogStatus, Members, Response};
 use raft::Micros;
 use replica::bootstrap::MembershipGate;
 use replica::membership::ClusterId;
@@ -243,6 +243,34 @@ impl Service {
     /// The size of the current keys and values of all APIs, in bytes.
     pub fn data_bytes(&self) -> u64 {
         self.replica.read_state().current_bytes()
+    }
+
+    /// Returns the first logs of this node's state, until they and their consumers number `count_max`,
+    /// and whether access control is enforced.
+    pub async fn logs(&self, count_max: usize) -> (Vec<LogStatus>, bool) {
+        /// About how many logs and consumers are read under one state lock.
+        const STEP_COUNT: usize = 256;
+        let (mut logs, mut count) = (Vec::<LogStatus>::new(), 0);
+        loop {
+            let (step_end, is_enforced) = {
+                let state = self.replica.read_state();
+                let start =
+                    logs.last().map(|log| [&log.name[..], &[0]].concat()).unwrap_or_default();
+                let (step_end, mut views) =
+                    (count_max.min(count + STEP_COUNT), state.logs(&start, None));
+                while count < step_end
+                    && let Some(status) = views.next().map(|view| view.status())
+                {
+                    count += 1 + status.consumers.len();
+                    logs.push(status);
+                }
+                (step_end, state.access_control().is_enforced())
+            };
+            if count < step_end || count >= count_max {
+                return (logs, is_enforced);
+            }
+            yield_now().await;
+        }
     }
 
     /// Returns a receiver that is notified when this node learns of another leader, or loses its

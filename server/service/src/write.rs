@@ -20,12 +20,14 @@ use crate::read::{Count, Query, ReadOnlyTxn, abort_error};
 
 mod bulk;
 mod kv;
+mod log;
 mod reserved_keys;
 
 pub(crate) use bulk::plan_bulk;
 pub(crate) use kv::{KvPlan, plan_kv};
-pub(crate) use reserved_keys::hide_reserved_keys;
+pub(crate) use log::plan_log;
 use reserved_keys::{hide_in_operations, hide_in_request};
+pub(crate) use reserved_keys::{hide_reserved_keys, hide_unless_backup};
 
 /// How a connection executes a request.
 #[derive(Debug)]

@@ -8,7 +8,8 @@ use crate::command::CommandRef;
 use crate::entry::DecodedCommand;
 use crate::keys::Keys;
 use crate::lease::LeaseCommand;
-use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, TREE_LEVEL};
+use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LOG_LEVEL, TREE_LEVEL};
+use crate::log_format::LOG_KEYS;
 use crate::rbac::{
     ADMINISTRATOR, AccessControl, Denial, Permission, RESERVED_KEYS, Target, UserPermissions, Verb,
 };
@@ -55,14 +56,8 @@ impl<'a> Authorizer<'a> {
     /// checks that the sender may use each session and each lease to which it attaches keys.
     /// Returns the denial for the first check that fails.
     pub(crate) fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
-        // The key of the root marks the existence of the tree, so it is protected before that, too.
-        let has_tree = self.store.access_control().has_tree();
-        let is_protected = |target: Target<'_>| {
-            if has_tree { target.reaches_tree() } else { target == Target::Key(znode::keys::ROOT) }
-        };
-        let spares_tree = |it: &Permission<'_>| it.verb != Verb::Write || !is_protected(it.target);
-        if self.level >= TREE_LEVEL && decoded.command.first_denial(spares_tree).is_some() {
-            return Some(Denial::Tree);
+        if let Some(denial) = self.protected_keys_denial(decoded) {
+            return Some(denial);
         }
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, command, .. } = *decoded;
@@ -82,6 +77,35 @@ impl<'a> Authorizer<'a> {
         }
         let mut leases = decoded.operations().attached_leases().into_iter();
         leases.find_map(|id| self.lease_denial(access_control, user, id))
+    }
+
+    /// Keeps ordinary writes from the keys of the znode tree and of the logs. The key of each root
+    /// marks that they exist, so it is protected before that, too.
+    #[inline]
+    fn protected_keys_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
+        let table = self.store.access_control();
+        let is_tree = |target: Target<'_>| {
+            if table.has_tree() {
+                target.reaches_tree()
+            } else {
+                target == Target::Key(znode::keys::ROOT)
+            }
+        };
+        let is_log = |target: Target<'_>| {
+            let is_protected = if table.has_logs() {
+                target.reaches_logs()
+            } else {
+                target == Target::Key(LOG_KEYS)
+            };
+            is_protected && self.level >= LOG_LEVEL
+        };
+        let (command, is_read) = (decoded.command, |it: &Permission<'_>| it.verb != Verb::Write);
+        if self.level < TREE_LEVEL {
+            return None;
+        }
+        command.first_denial(|it| is_read(it) || !is_tree(it.target) && !is_log(it.target))?;
+        let tree = command.first_denial(|it| is_read(it) || !is_tree(it.target));
+        Some(tree.map_or(Denial::Logs, |_| Denial::Tree))
     }
 
     /// Returns whether the command is denied for a reason that only a write of a reserved key can

@@ -52,5 +52,9 @@ pub const RENEWAL_LEVEL: u16 = 11;
 /// A node that supports this feature level exchanges its conditions and broken links with its peers.
 pub const HEALTH_LEVEL: u16 = 11;
 
+/// The feature level that allows [`Operation::Log`](crate::Operation::Log). From this level on, a
+/// sequential put never lands before a record of its prefix.
+pub const LOG_LEVEL: u16 = 12;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = RETENTION_SNAPSHOT_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = LOG_LEVEL;

@@ -1,5 +1,5 @@
 //! The deterministic state machine: keys, their history, sessions with cached responses, leases,
-//! locks, change feed consumers, access control and the znode tree.
+//! locks, logs, change feed consumers, access control and the znode tree.
 //!
 //! [`State::apply`] depends only on the entry and the preceding state. It uses no clock, random
 //! number, floating point or hash order, and does no I/O. Replicas that have applied the same
@@ -43,6 +43,8 @@ mod lease;
 mod level;
 mod limits;
 mod lock;
+mod log_format;
+mod log_view;
 mod machine;
 mod metadata;
 mod operation;
@@ -101,13 +103,15 @@ pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
 pub use level::{
     APPEND_LEVEL, CAPACITY_LEVEL, CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FEED_LEVEL, FIRST_LEVEL,
-    HEALTH_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, PRIORITY_LEVEL, RENEWAL_LEVEL,
+    HEALTH_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL, PRIORITY_LEVEL, RENEWAL_LEVEL,
     RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
+pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
+pub use log_view::{BatchRef, LogView, log_name_id, log_tail_keys};
 pub use machine::{
-    ApplyError, Growth, KeyClass, KeyGrowth, MemoryUsage, QuotaCharge, QuotaCharges, QuotaEstimate,
-    ReservedKeys, State, UnappliedWrites,
+    ApplyError, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask, QuotaCharge, QuotaCharges,
+    QuotaEstimate, ReservedKeys, State, UnappliedWrites,
 };
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
@@ -115,8 +119,9 @@ pub use metadata::{
 #[doc(hidden)]
 pub use mutant;
 pub use operation::{
-    ConditionRef, LocatedOperation, OPERATION_HEADER_BYTES, Operation, OperationWriter, Operations,
-    TRANSACTION_DEPTH_MAX, encode_appends, encode_operations,
+    ConditionRef, LocatedOperation, LogOpcode, LogOperation, OPERATION_HEADER_BYTES, Operation,
+    OperationWriter, Operations, TRANSACTION_DEPTH_MAX, encode_appends, encode_log_write,
+    encode_operations,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
 pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};

@@ -24,6 +24,7 @@ mod apply;
 mod backfill;
 mod execute;
 mod import;
+mod logs;
 mod memory;
 mod purge;
 mod quota;
@@ -36,6 +37,7 @@ mod verify;
 mod view;
 
 pub use apply::ApplyError;
+pub use logs::MergeTask;
 pub use memory::MemoryUsage;
 pub use quota::{
     Growth, KeyClass, KeyGrowth, QuotaCharge, QuotaCharges, QuotaEstimate, UnappliedWrites,

@@ -12,14 +12,16 @@ use protocol::{
 };
 
 use crate::item::INLINE_BYTES_MAX;
-use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
+use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL};
 use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use engine::bytes_reader::{Cursor, length_u32};
 
 mod append;
+mod log;
 mod writer;
 
 pub(crate) use append::{joined, position_of, prefix_of};
+pub use log::{LogOpcode, LogOperation, encode_log_write};
 pub use writer::{OperationWriter, encode_appends, encode_operations};
 
 /// The maximum nesting depth of the `if` operations in a transaction.
@@ -43,6 +45,7 @@ const PUT_WITH_LEASE: u8 = 10;
 const CHECK_READ: u8 = 11;
 const DELETE_UNLIMITED: u8 = 12;
 const APPEND: u8 = 13;
+const LOG: u8 = 14;
 
 const TARGET_VALUE: u8 = 0;
 const TARGET_VERSION: u8 = 1;
@@ -191,6 +194,8 @@ pub enum Operation<'a> {
         /// The position of the operation in the client's request.
         number: u32,
     },
+    /// Changes a log.
+    Log(LogOperation<'a>),
 }
 
 // A value in the log is read together with the key that precedes it. The full name of a sequential
@@ -230,7 +235,9 @@ impl<'a> Operations<'a> {
     /// Returns whether the operations are canonically encoded and within the limits.
     pub(crate) fn is_valid(self) -> bool {
         // The outcome of a transaction has room for its branches or for a position.
-        self.check(false, 0).is_some() && !(self.has_appends() && self.count_branches() > 0)
+        self.check(false, 0).is_some()
+            && !(self.has_appends() && self.count_branches() > 0)
+            && self.has_logs_in_place()
     }
 
     /// Returns the minimum feature level at which the operations may be written to the log.
@@ -240,7 +247,8 @@ impl<'a> Operations<'a> {
             (branches, kind_max) = (branches + u32::from(kind == IF), kind.max(kind_max));
         }
         match kind_max {
-            APPEND.. => APPEND_LEVEL,
+            LOG.. => LOG_LEVEL,
+            APPEND => APPEND_LEVEL,
             LEASE_CONDITION.. => LEASE_LEVEL,
             _ if branches > protocol::TRANSACTION_BRANCHES_MAX => LEASE_LEVEL,
             _ => HISTORY_LEVEL,
@@ -320,11 +328,13 @@ impl<'a> Operations<'a> {
         self.select(|_| true)
     }
 
-    /// Iterates over the `if` and [`Operation::DeleteUnlimited`] operations, in encoding order.
+    /// Iterates over the `if` operations, and those that may delete any number of keys, in encoding
+    /// order.
     pub(crate) fn branches_and_unlimited_deletes(
         self,
     ) -> impl Iterator<Item = Operation<'a>> + use<'a> {
-        self.select(|it| matches!(it.kind, IF | DELETE_UNLIMITED)).map(|placed| placed.operation)
+        self.select(|it| matches!(it.kind, IF | DELETE_UNLIMITED | LOG))
+            .map(|placed| placed.operation)
     }
 
     /// Iterates over the conditions, requirements and deletes of all branches, in encoding order.
@@ -442,6 +452,7 @@ impl Operation<'_> {
                 is_bound(start) && end.is_none_or(is_bound)
             }
             Operation::Add { key, .. } => is_key(key),
+            Operation::Log(operation) => operation.is_valid(),
             Operation::Append { key, value, .. } => {
                 is_key(key) && position_of(key).is_some() && value.len() <= VALUE_BYTES_MAX
             }
@@ -477,10 +488,19 @@ struct Parts<'a> {
     /// `arguments[0]` holds its length.
     appendix: &'a [u8],
     arguments: [u64; 2],
+    /// The third argument of an operation on a log, which follows the value.
+    trailer: Option<u64>,
 }
 
-const NO_PARTS: Parts<'static> =
-    Parts { kind: 0, variant: 0, key: &[], value: &[], appendix: &[], arguments: [0, 0] };
+const NO_PARTS: Parts<'static> = Parts {
+    kind: 0,
+    variant: 0,
+    key: &[],
+    value: &[],
+    appendix: &[],
+    arguments: [0, 0],
+    trailer: None,
+};
 
 impl<'a> Parts<'a> {
     fn of(operation: &Operation<'a>) -> Parts<'a> {
@@ -538,6 +558,15 @@ impl<'a> Parts<'a> {
                 let (variant, value) = bounds(end);
                 Parts { kind: DELETE_UNLIMITED, variant, key: start, value, ..NO_PARTS }
             }
+            Operation::Log(LogOperation {
+                opcode,
+                key,
+                value,
+                arguments: [arguments @ .., third],
+            }) => {
+                let (variant, trailer) = (opcode as u8, Some(third));
+                Parts { kind: LOG, variant, key, value, arguments, trailer, ..NO_PARTS }
+            }
         }
     }
 
@@ -574,7 +603,10 @@ impl<'a> Parts<'a> {
 
     /// Returns the length of the variable-size fields, without header and padding.
     fn bytes(&self) -> usize {
-        self.key.len() + self.value.len() + self.appendix.len()
+        self.key.len()
+            + self.value.len()
+            + self.appendix.len()
+            + self.trailer.map_or(0, |it| size_of_val(&it))
     }
 }
 
@@ -694,6 +726,11 @@ impl Header {
             APPEND => {
                 let life = Lifetime::from_word(first);
                 Operation::Append { key, value, life, number: number()? }
+            }
+            LOG => {
+                let opcode = LogOpcode::from_byte(self.variant)?;
+                let arguments = [first, second, Cursor::new(rest.bytes).u64()?];
+                Operation::Log(LogOperation { opcode, key, value, arguments })
             }
             _ => return None,
         };

@@ -62,7 +62,7 @@ pub enum Outcome {
     Appended {
         /// The revision of the transaction.
         revision: u64,
-        /// The position of the first record.
+        /// The position of the first record or message, or the progress of a cursor that was opened.
         position: u64,
     },
     /// An operation failed, and the transaction was rolled back.
@@ -254,11 +254,30 @@ pub enum AbortReason {
     Compacted = 11,
     /// A read names a revision that does not exist yet.
     FutureRevision = 12,
+    /// The cursor or the restore of a log is not the current one, or its sequence number is outside
+    /// the window.
+    Fenced = 13,
+    /// An earlier advance of the cursor has not been applied yet.
+    OutOfOrder = 14,
+    /// The log's merges are behind, or the batch's position precedes restored ones.
+    LogBusy = 15,
+    /// The log's last position is not the required one.
+    LogChanged = 16,
+    /// An unfinished restore makes the log unavailable.
+    LogRestoring = 17,
+    /// A restore would replace a log.
+    LogExists = 18,
+    /// The log has [`protocol::LOG_CONSUMERS_MAX`] consumers.
+    TooManyConsumers = 19,
+    /// An application has stored keys in the range of logs.
+    LogRangeInUse = 20,
+    /// A restored position is out of order, or ahead of the clock.
+    BadPosition = 21,
 }
 
 impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [AbortReason; 13] = [
+    const ALL: [AbortReason; 22] = [
         AbortReason::ConditionFailed,
         AbortReason::NotHolder,
         AbortReason::NotANumber,
@@ -272,7 +291,22 @@ impl AbortReason {
         AbortReason::KeyNotFound,
         AbortReason::Compacted,
         AbortReason::FutureRevision,
+        AbortReason::Fenced,
+        AbortReason::OutOfOrder,
+        AbortReason::LogBusy,
+        AbortReason::LogChanged,
+        AbortReason::LogRestoring,
+        AbortReason::LogExists,
+        AbortReason::TooManyConsumers,
+        AbortReason::LogRangeInUse,
+        AbortReason::BadPosition,
     ];
+
+    /// Returns whether the client should send the same request again. A session does not cache such
+    /// an outcome.
+    pub fn is_temporary(self) -> bool {
+        matches!(self, AbortReason::OutOfOrder | AbortReason::LogBusy)
+    }
 }
 
 impl Outcome {

@@ -13,6 +13,7 @@ use protocol::{KeyRange, QUOTA_SCOPE_BYTES_MAX, Quota, QuotaScope};
 
 use crate::hash::low_word;
 use crate::item::{Item, hash_key};
+use crate::log_format::LOG_KEYS;
 use crate::rbac::{RESERVED_KEYS, Record};
 
 mod usage;
@@ -130,7 +131,7 @@ struct Definition {
     prefix: Vec<u8>,
     /// The position of the innermost other quota whose scope contains this one.
     parent: Option<usize>,
-    /// The ranges of the index that hold the scope's keys or znode records, in ascending order.
+    /// The ranges of the index that hold the scope's keys and logs, or its znode records, in ascending order.
     ranges: Vec<Range<Vec<u8>>>,
 }
 
@@ -138,9 +139,13 @@ impl Definition {
     fn new(quota: Quota) -> Definition {
         let (prefix, ranges) = match &quota.scope {
             QuotaScope::Prefix(prefix) => {
-                let end = KeyRange::prefix(prefix.clone()).end;
-                let end = end.as_deref().map_or(RESERVED_KEYS, |end| end.min(RESERVED_KEYS));
-                (prefix.to_vec(), iter::once(prefix.to_vec()..end.to_vec()).collect())
+                let range = |prefix: Vec<u8>, limit: &[u8]| {
+                    let end = KeyRange::prefix(prefix.clone()).end;
+                    prefix..end.as_deref().map_or(limit, |end| end.min(limit)).to_vec()
+                };
+                let logs = range([LOG_KEYS, prefix].concat(), RESERVED_KEYS);
+                let ranges = [range(prefix.to_vec(), LOG_KEYS), logs];
+                (prefix.to_vec(), ranges.into_iter().filter(|it| !it.is_empty()).collect())
             }
             QuotaScope::Znode(path) => {
                 let (node, (start, end)) =
@@ -185,7 +190,7 @@ impl Table {
     fn covering(&self, key: &[u8]) -> impl Iterator<Item = usize> + use<'_> {
         let znodes = self.first_znode..self.definitions.len();
         let innermost = if key < RESERVED_KEYS {
-            self.innermost(0..self.first_znode, key)
+            self.innermost(0..self.first_znode, key_name(key))
         } else if znodes.is_empty() {
             None
         } else {
@@ -198,7 +203,7 @@ impl Table {
     /// keys must differ only in a number of fixed width at their end.
     fn covering_any(&self, first: &[u8], last: &[u8]) -> impl Iterator<Item = usize> + use<'_> {
         let later = if first < RESERVED_KEYS {
-            self.between(0..self.first_znode, first, last)
+            self.between(0..self.first_znode, key_name(first), key_name(last))
         } else if let Some((first, last)) = znode_name(first).zip(znode_name(last)) {
             self.between(self.first_znode..self.definitions.len(), &first, &last)
         } else {
@@ -229,6 +234,11 @@ impl Table {
     fn with_ancestors(&self, position: Option<usize>) -> impl Iterator<Item = usize> + use<'_> {
         iter::successors(position, |position| self.definitions[*position].parent)
     }
+}
+
+/// Returns the name under which quotas match a key. That of a log's key starts with the log's name.
+fn key_name(key: &[u8]) -> &[u8] {
+    key.strip_prefix(LOG_KEYS).unwrap_or(key)
 }
 
 /// Returns the name under which quotas match the znode with this record key.

@@ -26,6 +26,7 @@ pub use record::{
 };
 
 use crate::hash::{Domain, ItemHash, low_word};
+use crate::log_format::LOG_KEYS;
 
 /// The principal ID of a client with an administrator certificate. No user has this ID.
 pub const ADMINISTRATOR: u64 = 1;
@@ -53,6 +54,18 @@ pub struct AccessControl {
     has_tree: bool,
     /// Whether an unfinished restore or import keeps other clients from the data.
     is_restoring: bool,
+    log_range: LogRange,
+}
+
+/// What the keys from [`LOG_KEYS`] to the reserved keys are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum LogRange {
+    #[default]
+    Empty,
+    /// Only the operations on logs may change these keys.
+    Logs,
+    /// They are ordinary keys, and no log can be created.
+    ApplicationKeys,
 }
 
 /// The combined permissions of all roles of one user.
@@ -136,6 +149,30 @@ impl AccessControl {
 
     pub(crate) fn with_tree(self, has_tree: bool) -> AccessControl {
         AccessControl { has_tree, ..self }
+    }
+
+    /// Permissions apply to the names of logs. Only a user who may read or watch all keys may
+    /// therefore do so with the keys that store the logs.
+    pub(crate) fn with_log_range(mut self, log_range: LogRange) -> AccessControl {
+        for permissions in self.users.values_mut().filter(|_| log_range == LogRange::Logs) {
+            let UserPermissions { reads, watches, .. } = Arc::make_mut(permissions);
+            for ranges in [reads, watches] {
+                if !ranges.contains_range(&[0], Some(RESERVED_KEYS)) {
+                    ranges.truncate(LOG_KEYS);
+                }
+            }
+        }
+        AccessControl { log_range, ..self }
+    }
+
+    /// Returns whether a log exists.
+    pub fn has_logs(&self) -> bool {
+        self.log_range == LogRange::Logs
+    }
+
+    /// Returns whether a range of application keys must end before [`LOG_KEYS`].
+    pub fn hides_logs(&self) -> bool {
+        self.has_logs() || self.log_range == LogRange::Empty && self.hides_reserved_keys()
     }
 
     pub(crate) fn with_restoring(self, is_restoring: bool) -> AccessControl {

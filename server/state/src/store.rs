@@ -23,7 +23,8 @@ use crate::import::ImportMarker;
 use crate::item::{Item, ItemRef, NewValue, WrittenAt};
 use crate::keys::{DeleteSet, Keys, PurgedKey};
 use crate::layer::{KeyEntry, merged};
-use crate::rbac::{AccessControl, RESERVED_KEYS, Record};
+use crate::log_format::LOG_KEYS;
+use crate::rbac::{AccessControl, LogRange, RESERVED_KEYS, Record};
 use crate::value::ValueRef;
 
 mod tree;
@@ -144,9 +145,18 @@ impl Store {
             let access_control = AccessControl::of(revisions(|item| item.create_revision));
             let access_control = access_control
                 .with_tree(self.records_end().is_some())
+                .with_log_range(self.log_range())
                 .with_restoring(self.import_marker().is_some_and(ImportMarker::is_blocking));
             Arc::new(access_control.with_credentials(revisions(|item| item.mod_revision)))
         })
+    }
+
+    fn log_range(&self) -> LogRange {
+        match self.keys.range(LOG_KEYS, Some(RESERVED_KEYS)).next() {
+            None => LogRange::Empty,
+            Some((key, _)) if *key.bytes() == *LOG_KEYS => LogRange::Logs,
+            Some(_) => LogRange::ApplicationKeys,
+        }
     }
 
     /// Returns whether access control is enforced, without rebuilding the table.
@@ -217,9 +227,11 @@ impl Store {
         }
     }
 
-    /// Invalidates the access control table if `key` is reserved.
+    /// Invalidates the access control table if `key` is reserved, or may change what the range of
+    /// logs holds.
     fn invalidate_if_reserved(&mut self, key: &[u8]) {
-        if key >= RESERVED_KEYS {
+        let has_logs = || self.access_control.table.get().is_some_and(|table| table.has_logs());
+        if key >= LOG_KEYS && (key >= RESERVED_KEYS || key == LOG_KEYS || !has_logs()) {
             let changes = self.access_control.changes + 1;
             self.access_control = AccessControlCache { table: OnceLock::new(), changes };
         }
@@ -581,6 +593,10 @@ impl Edit<'_> {
     pub(crate) fn defer_delete(&mut self, delete_set: DeleteSet<'_>) -> u64 {
         if self.store.count_from(delete_set, RESERVED_KEYS) != Some(0) {
             self.store.invalidate_if_reserved(RESERVED_KEYS);
+        } else if self.store.keys.item(LOG_KEYS).is_none()
+            && self.store.count_from(delete_set, LOG_KEYS) != Some(0)
+        {
+            self.store.invalidate_if_reserved(LOG_KEYS);
         }
         let (revision, count) = (self.revision(), self.store.keys.count_delete_set(delete_set));
         let history = self.store.history.as_mut().expect("a deferred delete requires history");

@@ -23,6 +23,7 @@ use crate::command::ExpectRef;
 use crate::compare::{Comparison, Operand, Verdict, count_in_ranges};
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
+use crate::level::LOG_LEVEL;
 use crate::lock::Locks;
 use crate::operation::{
     ConditionRef, LocatedOperation, Operation, Operations, position_of, prefix_of,
@@ -32,6 +33,10 @@ use crate::session::Sessions;
 use crate::source::EntrySource;
 use crate::store::{Edit, RevisionError, Store};
 
+mod log;
+
+pub(crate) use log::repeated_advance;
+
 /// A transaction with this many operations costs about as much as a put, which spends no budget.
 const FREE_OPERATIONS: u64 = 2;
 
@@ -39,6 +44,8 @@ const FREE_OPERATIONS: u64 = 2;
 #[derive(Clone, Copy)]
 pub(crate) struct Transaction<'s> {
     pub(crate) operations: Operations<'s>,
+    /// The cluster's feature level.
+    pub(crate) level: u16,
     pub(crate) locks: &'s Locks,
     pub(crate) sessions: &'s Sessions,
     pub(crate) source: &'s EntrySource<'s>,
@@ -187,6 +194,8 @@ impl Transaction<'_> {
                 plan.branches.push(self.all_hold(conditions, store, &mut plan.visited)?);
             } else if let Operation::DeleteUnlimited { start, end } = operation {
                 plan.unlimited_keys += store.keys.count(start, end);
+            } else if let Operation::Log(operation) = operation {
+                plan.unlimited_keys += log::deleted_keys_max(&store.keys, &operation);
             }
         }
         Ok(())
@@ -423,7 +432,12 @@ impl Execution<'_, '_> {
             }
             Operation::PutSequential { prefix, value, life, number } => {
                 let key = sequential_key(prefix, self.edit.revision());
-                if self.edit.keys().item(&key).is_some() {
+                let is_taken = if self.transaction.level >= LOG_LEVEL {
+                    self.has_record_from(&key)
+                } else {
+                    self.edit.keys().item(&key).is_some()
+                };
+                if is_taken {
                     return Err(Failed { number, why: AbortReason::KeyExists });
                 }
                 self.put(placed, &key, value, life, number)?;
@@ -463,25 +477,41 @@ impl Execution<'_, '_> {
                 self.check_read(revision).map_err(|why| Failed { number, why })?;
             }
             Operation::DeleteUnlimited { start, end } => {
-                let (keys, store) = (DeleteSet::Range(start, end), self.edit.store());
-                let is_large = store.keys.count(start, end) > self.keys_left;
-                if is_large && store.keys.has_room_to_defer() && store.can_defer(keys) {
-                    self.edit.defer_delete(keys);
-                    self.keys_left = self.keys_left.saturating_sub(DEFERRED_DELETE_COST);
-                    return Ok(Progress::Whole);
-                }
-                self.keys_left -= self.edit.delete_first(keys, self.keys_left);
-                if self.keys_left == 0 && self.edit.keys().count(start, end) > 0 {
-                    *self.resume_offset = placed.key_offset;
-                    return Ok(Progress::Part);
-                }
+                return Ok(self.delete_unlimited(placed, start, end));
+            }
+            Operation::Log(operation) => {
+                return self
+                    .execute_log(placed, &operation)
+                    .map_err(|why| Failed { number: 0, why });
             }
         }
         Ok(Progress::Whole)
     }
 
-    /// Returns whether the first key from `key` on is a record of the same prefix. Only a put can
-    /// have created it, and readers would miss a record that is appended before it.
+    /// Deletes or defers a range of any size, or pauses the operation after a part of the range.
+    fn delete_unlimited(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> Progress {
+        let (keys, store) = (DeleteSet::Range(start, end), self.edit.store());
+        let is_large = store.keys.count(start, end) > self.keys_left;
+        if is_large && store.keys.has_room_to_defer() && store.can_defer(keys) {
+            self.edit.defer_delete(keys);
+            self.keys_left = self.keys_left.saturating_sub(DEFERRED_DELETE_COST);
+            return Progress::Whole;
+        }
+        self.keys_left -= self.edit.delete_first(keys, self.keys_left);
+        if self.keys_left == 0 && self.edit.keys().count(start, end) > 0 {
+            *self.resume_offset = placed.key_offset;
+            return Progress::Part;
+        }
+        Progress::Whole
+    }
+
+    /// Returns whether the first key from `key` on is a record of the same prefix. Readers would
+    /// miss a key that is created before that record.
     fn has_record_from(&self, key: &[u8]) -> bool {
         let next = self.edit.keys().range(key, None).next();
         next.is_some_and(|(next, _)| record_position(prefix_of(key), &next.bytes()).is_some())

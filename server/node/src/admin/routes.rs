@@ -17,6 +17,9 @@ use crate::metrics::{self, Snapshot};
 /// least once per Raft tick, and a tick is at most 1 s.
 const STALL_US_MAX: u64 = 10_000_000;
 
+/// The metrics cover logs until they and their consumers reach this number.
+const LOG_SERIES_MAX: usize = 10_000;
+
 impl Admin {
     /// Serves `path`. The routes of the metrics port need no authentication.
     pub(super) async fn route(
@@ -68,8 +71,12 @@ impl Admin {
         let (report, checks) = self.readiness().await;
         let is_ready = checks.iter().all(|check| check.problem.is_none());
         let service = self.phase.read().service().ok();
-        let tree = service.map(|service| Znodes::of(&service).stats());
-        Snapshot::take(self.node.clone(), report, tree, is_ready)
+        let tree = service.as_ref().map(|service| Znodes::of(service).stats());
+        let logs = match service {
+            Some(service) => service.logs(LOG_SERIES_MAX).await,
+            None => (Vec::new(), true),
+        };
+        Snapshot::take(self.node.clone(), report, tree, logs, is_ready)
     }
 
     /// Serves the liveness probe, which fails only if the event loop hangs. A node that is opening

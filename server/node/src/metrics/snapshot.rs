@@ -51,6 +51,10 @@ pub(crate) struct Snapshot {
     pub(crate) report: Option<Box<Report>>,
     /// The size of the znode tree. `None` while the node does not serve clients.
     pub(crate) tree: Option<ZnodeStats>,
+    /// The first logs by name.
+    pub(crate) logs: Vec<protocol::LogStatus>,
+    /// Whether the names of logs and consumers must not be shown.
+    pub(crate) hides_names: bool,
     /// Whether the node passes its readiness checks.
     pub(crate) is_ready: bool,
     pub(crate) process: Process,
@@ -64,6 +68,7 @@ impl Snapshot {
         node: Node,
         report: Option<Box<Report>>,
         tree: Option<ZnodeStats>,
+        (logs, hides_names): (Vec<protocol::LogStatus>, bool),
         is_ready: bool,
     ) -> Snapshot {
         let used_bytes = report.as_ref().map_or(0, |report| report.used_bytes);
@@ -74,7 +79,16 @@ impl Snapshot {
                 bytes_max => free_bytes.min(bytes_max.saturating_sub(used_bytes)),
             }
         });
-        Snapshot { node, report, tree, is_ready, process: Process::sample(), free_bytes }
+        Snapshot {
+            node,
+            report,
+            tree,
+            logs,
+            hides_names,
+            is_ready,
+            process: Process::sample(),
+            free_bytes,
+        }
     }
 
     /// The state of the revocation lists. `None` without lists and remembered revocations.

@@ -13,6 +13,7 @@ pub(crate) use prometheus_text::CONTENT_TYPE;
 use super::Snapshot;
 use super::etcd::ETCD_METRICS;
 use super::list::{METRICS, seconds};
+use super::logs::LOG_METRICS;
 use super::metric::{Kind, Metric, Value};
 use super::revocation::REVOCATION_METRICS;
 
@@ -23,7 +24,7 @@ pub(crate) fn text(snapshot: Snapshot, serves_etcd: bool) -> String {
 
 /// The metrics of every node.
 pub(super) fn native_metrics() -> impl Iterator<Item = &'static Metric> {
-    METRICS.iter().chain(REVOCATION_METRICS)
+    METRICS.iter().chain(LOG_METRICS).chain(REVOCATION_METRICS)
 }
 
 #[derive(Debug)]

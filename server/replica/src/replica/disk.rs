@@ -214,6 +214,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Purpose::History(read) => self.snapshots.handle_history_read(read, results),
             Purpose::Feed(reader, run) => self.deliver_feed(reader, run, results),
+            Purpose::Merge(read) => self.logs.handle_read(read, results),
             Purpose::Repair => {
                 self.repair.scan_completed(results.iter().filter(|read| read.is_err()).count());
             }

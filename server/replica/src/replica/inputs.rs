@@ -182,7 +182,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Adds an admitted command to the entry being built, and proposes entries as they fill up.
-    fn add_command(
+    pub(super) fn add_command(
         &mut self,
         command: &[u8],
         waiter: Option<Waiter>,

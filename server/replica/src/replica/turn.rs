@@ -1,10 +1,11 @@
 //! The order of work within a turn (one event-loop iteration), a Raft tick and a shutdown.
 
+use bytes::BytesMut;
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::Certainty;
 use raft::{LogIndex, Micros, RoleKind};
-use state::{Command, State};
+use state::{Command, Origin, State, encode_command};
 
 use super::Replica;
 use crate::answers::shutting_down;
@@ -191,6 +192,25 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         for expiry in self.deadlines.take_due(&context!(self)) {
             self.push_own(&expiry);
         }
+        self.maintain_logs();
+    }
+
+    /// Proposes the trims and merges of logs that are due.
+    fn maintain_logs(&mut self) {
+        let (applied, timestamp_ms) = (self.applier.index(), self.clock.timestamp_ms());
+        let commands =
+            self.logs.take_due(&mut context!(self), &mut self.values, applied, timestamp_ms);
+        if commands.is_empty() {
+            return;
+        }
+        for command in &commands {
+            self.quotas.observe_own(command);
+            let mut encoded = BytesMut::new();
+            encode_command(Origin::NONE, command, &mut encoded);
+            self.add_command(&encoded, None, None);
+        }
+        self.propose_entry();
+        self.logs.record_proposed(&context!(self));
     }
 
     /// Adds the next round of key expiry to the entry being built, if a round is due.

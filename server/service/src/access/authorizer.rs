@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 
 use protocol::{Condition, Error, ErrorCode, KeyRange, Operation};
 use state::{
-    ADMINISTRATOR, AccessControl, CommandRef, Credential, Denial, Permission, RESERVED_KEYS, State,
-    Target, UserPermissions, Verb,
+    ADMINISTRATOR, AccessControl, CommandRef, Credential, Denial, LOG_KEYS, Permission,
+    RESERVED_KEYS, State, Target, UserPermissions, Verb,
 };
 
 use crate::api::kv::{Keys, KvOp};
@@ -191,15 +191,16 @@ impl Authorizer {
     }
 
     /// Returns the boundaries that a key range must not cross, in ascending order: the start of the
-    /// reserved keys, and the start of the znode tree.
+    /// logs, of the reserved keys, and of the znode tree.
     #[inline]
     pub(crate) fn range_boundaries(&self) -> &'static [&'static [u8]] {
-        match (self.hides_reserved_keys(), self.access_control.has_tree()) {
-            (true, true) => &[RESERVED_KEYS, znode::keys::PREFIX],
-            (true, false) => &[RESERVED_KEYS],
-            (false, true) => &[znode::keys::PREFIX],
-            (false, false) => &[],
-        }
+        const ALL: &[&[u8]] = &[LOG_KEYS, RESERVED_KEYS, znode::keys::PREFIX];
+        let first = match (self.access_control.hides_logs(), self.hides_reserved_keys()) {
+            (true, _) => 0,
+            (false, true) => 1,
+            (false, false) => 2,
+        };
+        &ALL[first..2 + usize::from(self.access_control.has_tree())]
     }
 
     /// Returns the version of the cached permissions, which changes whenever they may have changed.
@@ -320,6 +321,12 @@ impl Authorizer {
         self.check(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
+    /// Checks that the client may read the log with this name, and wait for its messages.
+    pub(crate) fn check_log_read(&self, name: &[u8]) -> Result<(), Error> {
+        self.check_restored()?;
+        self.check(&Permission::key(Verb::Read, name))
+    }
+
     /// Checks that the client may run `query`.
     pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
         self.check_restored_for_query(query)?;
@@ -332,6 +339,16 @@ impl Authorizer {
                 self.check(&Permission::key(Verb::Read, key))
             }
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
+            Query::Log(read) => self.check_log_read(&read.log),
+            Query::Logs(names) => {
+                // Every name is below the logs' own keys, where a permission for all keys may end.
+                let end = names.end.as_deref().map_or(LOG_KEYS, |end| end.min(LOG_KEYS));
+                self.check(&Permission::keys(
+                    Verb::Read,
+                    names.start.as_ref().max(&[0][..]),
+                    Some(end),
+                ))
+            }
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),

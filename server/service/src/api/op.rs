@@ -1,8 +1,8 @@
 //! The input of the service interface.
 
 use protocol::{
-    Append, BulkRequest, Expect, IfNotLeader, ImportChange, Request, StreamRequest, Tally, Watch,
-    kind,
+    Append, BulkRequest, Expect, IfNotLeader, ImportChange, LogRequest, Request, StreamRequest,
+    Tally, Watch, kind,
 };
 
 use crate::api::kv::KvOp;
@@ -24,6 +24,8 @@ pub enum Op {
     Request(Request),
     /// A transaction that appends records. It gets exactly one reply.
     Append(Append),
+    /// A request for logs, whose result is an [`OpResult::Log`](crate::OpResult::Log).
+    Log(LogRequest),
     /// Opens a watch stream, whose ID is the ID of this operation. Pages of events follow until the
     /// stream is canceled or fails.
     Watch(Watch, WatchPolicy),
@@ -77,6 +79,7 @@ impl Op {
         match self {
             Op::Request(request) => request.kind(),
             Op::Append(_) => kind::APPEND,
+            Op::Log(request) => request.kind(),
             Op::Watch(..) => kind::WATCH_OPEN,
             Op::HideHistory { .. } => kind::COMPACT,
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
@@ -100,6 +103,9 @@ impl Op {
             | Op::Append(Append { operations, .. }) => Tally::of(operations).bytes,
             Op::Watch(Watch { range, .. }, _) => {
                 range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
+            }
+            Op::Log(LogRequest::Write(write)) => {
+                Tally::of(&write.operations).bytes + write.batch_bytes()
             }
             Op::Kv(op) => op.payload_bytes(),
             Op::Bulk(BulkRequest::ImportTree { command }) => command.len(),

@@ -1,6 +1,8 @@
 //! The results of operations, including those that the native protocol cannot express.
 
-use protocol::{BulkResponse, Item, OperationResult, RangeItem, Response};
+use protocol::{
+    BulkResponse, Item, LogResponse, LogStatus, OperationResult, RangeItem, Response, StoredBatch,
+};
 
 use crate::api::kv::KvResult;
 use crate::api::lease::LeaseReply;
@@ -20,6 +22,8 @@ pub enum OpResult {
     Response(Response),
     /// The result of an [`Op::Bulk`](crate::Op::Bulk).
     Bulk(BulkResponse),
+    /// The result of an [`Op::Log`](crate::Op::Log).
+    Log(LogResponse),
     /// The result of an [`Op::Lease`](crate::Op::Lease).
     Lease(LeaseReply),
     /// The acknowledgement of a [local](crate::WatchPolicy::Local) watch.
@@ -47,9 +51,18 @@ impl OpResult {
                 let texts = clients.iter().map(|it| it.address.len() + it.user.len());
                 OVERHEAD_BYTES + size_of_val(&clients[..]) + texts.sum::<usize>()
             }
+            OpResult::Log(LogResponse::Page(page)) => {
+                OVERHEAD_BYTES + page.batches.iter().map(StoredBatch::encoded_bytes).sum::<usize>()
+            }
+            OpResult::Log(LogResponse::List { logs, .. }) => {
+                OVERHEAD_BYTES + logs.iter().map(LogStatus::encoded_bytes).sum::<usize>()
+            }
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
-            OpResult::Bulk(_) | OpResult::WatchOpened(_) | OpResult::Znode(_) => OVERHEAD_BYTES,
+            OpResult::Bulk(_)
+            | OpResult::Log(_)
+            | OpResult::WatchOpened(_)
+            | OpResult::Znode(_) => OVERHEAD_BYTES,
             OpResult::Kv(result) => result.estimated_bytes(),
         }
     }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use protocol::{BulkRequest, BulkResponse, Error, ErrorCode, Operation, Response};
+use protocol::{
+    BulkRequest, BulkResponse, Error, ErrorCode, LogResponse, Operation, Response, kind,
+};
 use raft::Micros;
 use replica::{Answer, LatencyBreakdown, ReplyTo};
 use state::{Outcome, TreeOutcome};
@@ -133,6 +135,16 @@ impl<S: ReplySink> Dispatcher<S> {
             ) if BulkRequest::has_kind(pending.kind) => {
                 return self.reply_value(pending, OpResult::Bulk(BulkResponse::Done));
             }
+            Answer::Outcome(Outcome::Appended { revision, position })
+                if pending.kind == kind::LOG_WRITE =>
+            {
+                return self.complete_log_write(pending, revision, position);
+            }
+            Answer::Outcome(Outcome::Transaction { revision, .. })
+                if pending.kind == kind::LOG_WRITE =>
+            {
+                return self.complete_log_write(pending, revision, 0);
+            }
             Answer::Outcome(outcome) => reply_for(outcome),
             Answer::Alive { ttl_ms } => Response::SessionAlive { ttl_ms },
             Answer::Status(status) => Response::Status(status),
@@ -140,6 +152,14 @@ impl<S: ReplySink> Dispatcher<S> {
             other => unreachable!("{other:?} answers a request that is not a read"),
         };
         self.reply(pending, &response);
+    }
+
+    fn complete_log_write(&mut self, pending: PendingRequest, revision: u64, number: u64) {
+        let bytes_max = self.service.limits.value_bytes_max;
+        self.reply_value(
+            pending,
+            OpResult::Log(LogResponse::Written { revision, number, bytes_max }),
+        );
     }
 
     /// Handles the replica's answer to a transaction. If the transaction was applied, queues a read

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use protocol::{ChangePosition, Watch};
+use protocol::{ChangePosition, LogRead, Watch};
 use state::mutant::{self, Mutant};
 
 use super::inflight::{PendingRequest, Route};
@@ -47,6 +47,8 @@ pub(super) struct Cursor {
     /// Whether the client has received an acknowledgement or a page of events for this watch.
     pub(super) is_answered: bool,
     pub(super) policy: WatchPolicy,
+    /// The read of a log that waits with this long poll, and runs in place of its page.
+    pub(super) log_read: Option<Box<LogRead>>,
     is_parked: bool,
 }
 
@@ -66,6 +68,7 @@ impl Cursor {
             accepts_progress,
             is_answered: policy == WatchPolicy::Local,
             policy,
+            log_read: None,
             is_parked: false,
         }
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
-    Append, BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, Request, Response, Scan,
+    Append, BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, LogRequest, Request, Response,
+    Scan,
 };
 use replica::{Input, Proposal, SpaceNeed};
 use state::mutant::{self, Mutant};
@@ -20,7 +21,7 @@ use crate::clients::Closing;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
 use crate::write::{
-    KvPlan, Plan, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history, plan_kv,
+    KvPlan, Plan, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history, plan_kv, plan_log,
 };
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -34,6 +35,7 @@ impl<S: ReplySink> Dispatcher<S> {
         match op {
             Op::Request(request) => self.start_request(pending, if_not_leader, request),
             Op::Append(append) => self.start_append(pending, if_not_leader, append),
+            Op::Log(request) => self.start_log(pending, if_not_leader, request),
             Op::Kv(op) => self.start_kv(pending, if_not_leader, op),
             Op::Watch(watch, policy) => self.start_stream(pending, if_not_leader, watch, policy),
             Op::CancelWatch { stream } => {
@@ -74,6 +76,20 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         let valid = self.admit(false).and_then(|()| append.validate(&self.service.limits));
         match valid.and_then(|()| plan_append(append, &self.authorizer, &mut self.commands)) {
+            Ok(plan) => self.execute(pending, if_not_leader, plan),
+            Err(error) => self.reject(pending, error),
+        }
+    }
+
+    fn start_log(
+        &mut self,
+        pending: PendingRequest,
+        if_not_leader: IfNotLeader,
+        request: LogRequest,
+    ) {
+        let admitted = self.admit(!matches!(request, LogRequest::Write(_)));
+        let valid = admitted.and_then(|()| request.validate(&self.service.limits));
+        match valid.and_then(|()| plan_log(request, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }

@@ -241,6 +241,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Step::Done(Reply::NeedsLog(transaction)) => {
                 self.propose_read_only(pending, &transaction);
             }
+            Step::Done(Reply::Waits(wait)) => self.await_messages(pending, *wait),
             Step::NeedsValues(fetch) => self.fetch(Waiter::Request(pending), fetch),
             Step::Unlocked(_) => {
                 unreachable!("the caller has unlocked the state, and done the work")

@@ -15,7 +15,7 @@ use replica::{Answer, Input};
 use state::{RevisionError, Run, State};
 
 use super::cursors::Cursor;
-use super::inflight::{PendingRequest, Route, Slot, Waiter};
+use super::inflight::{PendingRequest, Read, Route, Slot, Waiter};
 use super::reads::fetched_values;
 use super::{Dispatcher, no_memory};
 use crate::api::event_page::EventPage;
@@ -26,12 +26,12 @@ use crate::clients::Closing;
 use crate::limits::budget::SMALL_BYTES;
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::read::{
-    Events, Fetch, PageEnd, Query, Step, Usage, View, last_revision_within, revision_error,
-    watch_cost,
+    Events, Fetch, LogWait, PageEnd, Query, Step, Usage, View, last_revision_within,
+    revision_error, watch_cost,
 };
 use crate::service::shutting_down;
 use crate::watch::{Advance, Overlap, RunRead};
-use crate::write::hide_reserved_keys;
+use crate::write::{hide_reserved_keys, hide_unless_backup};
 
 /// A watch that lags by more than this many revisions keeps reading instead of waiting for new
 /// changes. Otherwise the node's shared watch matcher (the hub) would have to rescan old changes,
@@ -118,11 +118,32 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
+    /// Makes the read of a log wait, as a long poll on the log's keys.
+    pub(super) fn await_messages(&mut self, pending: PendingRequest, wait: LogWait) {
+        let watch = Watch { keys_only: true, ..Watch::after(wait.keys, wait.revision) };
+        let mut cursor = Cursor::new(pending, watch, WatchPolicy::Native);
+        cursor.log_read = Some(Box::new(wait.read));
+        self.inflight.add_untracked(pending.bytes, cursor.is_waiting);
+        let key = self.cursors.insert(cursor);
+        self.cursors.push_ready(key);
+    }
+
+    /// Ends a long poll if the read of a log waits with it, and runs that read.
+    fn resume_log_read(&mut self, key: WatchKey) -> bool {
+        let Some(read) = self.cursors.get_mut(key).and_then(|cursor| cursor.log_read.take()) else {
+            return false;
+        };
+        let cursor = self.remove_watch(key).expect("the cursor was just found");
+        self.confirmed.push(Read { pending: cursor.pending, query: Query::Log(read) });
+        true
+    }
+
     /// Starts a local watch. A node that is still replaying its log, or that would deny the watch,
     /// first catches up with the leader.
-    fn start_local_watch(&mut self, pending: PendingRequest, watch: Watch) {
+    fn start_local_watch(&mut self, pending: PendingRequest, mut watch: Watch) {
         let state = self.service.replica.read_state();
         self.authorizer.refresh_from(&state);
+        hide_reserved_keys(&mut watch.range, self.authorizer.range_boundaries());
         let is_ready = self.may_watch_unconfirmed(&state);
         drop(state);
         if is_ready && self.authorizer.may_watch(&watch.range) {
@@ -505,9 +526,16 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Permissions can change while a stream is open, so every read repeats this check.
     fn authorize_watch(&mut self, key: WatchKey, state: &State) -> Option<&mut Cursor> {
         self.authorizer.refresh_from(state);
-        let range = &mut self.cursors.get_mut(key)?.watch.range;
-        hide_reserved_keys(range, self.authorizer.range_boundaries());
-        if let Err(error) = self.authorizer.check_watch(range) {
+        let Cursor { watch: Watch { range, .. }, policy, log_read, .. } =
+            self.cursors.get_mut(key)?;
+        let hide =
+            if *policy == WatchPolicy::Native { hide_unless_backup } else { hide_reserved_keys };
+        hide(range, self.authorizer.range_boundaries());
+        let allowed = match log_read {
+            Some(read) => self.authorizer.check_log_read(&read.log),
+            None => self.authorizer.check_watch(range),
+        };
+        if let Err(error) = allowed {
             self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
             self.fail_watch(key, error);
         }
@@ -552,6 +580,9 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Sends a page of events and advances the watch's cursor. Returns the cursor of a stream, or
     /// `None` for a long poll, which ends with this page.
     fn send_page(&mut self, key: WatchKey, page: &Arc<EventPage>) -> Option<&mut Cursor> {
+        if self.resume_log_read(key) {
+            return None;
+        }
         let cursor = self.cursors.get_mut(key).expect("the caller has checked the cursor");
         assert!(Some(page.upto()) >= cursor.position(), "a watch never moves back");
         if let (Some(first), Some(position)) = (page.events().first(), cursor.position()) {
@@ -593,6 +624,10 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn fail_watch(&mut self, key: WatchKey, error: Error) {
+        // A log's reader needs no history.
+        if error.code == ErrorCode::Compacted && self.resume_log_read(key) {
+            return;
+        }
         if let Some(cursor) = self.remove_watch(key) {
             self.fail(cursor.pending, error);
         }

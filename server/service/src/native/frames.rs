@@ -35,6 +35,9 @@ impl ReplySink for Frames {
     }
 
     fn value(&mut self, request_id: u64, value: OpResult) {
+        if let OpResult::Log(response) = value {
+            return response.encode_into(request_id, &mut self.output);
+        }
         let OpResult::Bulk(response) = value else {
             unreachable!("no other operation of the native protocol yields a value");
         };

@@ -1,8 +1,8 @@
 //! The errors of reads, and of transactions whose results a read builds.
 
 use protocol::{
-    Certainty, Error, ErrorCode, TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX,
-    TRANSACTION_RANGE_VALUES_MAX,
+    Certainty, Error, ErrorCode, LOG_CONSUMERS_MAX, TRANSACTION_KEYS_MAX,
+    TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use state::{AbortReason, RevisionError};
 
@@ -39,9 +39,53 @@ pub(crate) fn revision_error(error: &RevisionError) -> Error {
     Error::not_done(code, error.to_string())
 }
 
+/// Returns the error for any use of a log that is being restored.
+pub(super) fn restoring_error() -> Error {
+    let message = "the log is unavailable until its restore has finished; if the restore was \
+        interrupted, run it again or delete the log";
+    Error::not_done(ErrorCode::ConditionFailed, message)
+}
+
 /// Returns the error for a transaction that the operation with this number aborted.
 pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
+    let retry =
+        |message| Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(1);
     let (code, why) = match why {
+        AbortReason::Fenced => {
+            let message = "this producer, consumer or restore is fenced: another one has taken its \
+                name, an operator has moved or forgotten it, or its log was deleted or restored";
+            return Error::not_done(ErrorCode::Fenced, message);
+        }
+        AbortReason::OutOfOrder => {
+            return retry("an earlier batch of this producer is not stored yet");
+        }
+        AbortReason::LogBusy => {
+            return retry(
+                "the leader is behind with merging this log's small batches, or has just restored it",
+            );
+        }
+        AbortReason::LogChanged => {
+            let message = "the log's last position is not the required one";
+            return Error::not_done(ErrorCode::ConditionFailed, message);
+        }
+        AbortReason::LogRestoring => return restoring_error(),
+        AbortReason::LogExists => return Error::not_done(ErrorCode::NotEmpty, "the log exists"),
+        AbortReason::TooManyConsumers => {
+            let message = format!(
+                "the log has reached its limit of {LOG_CONSUMERS_MAX} consumers; remove one with \
+                 `holdfast log forget`"
+            );
+            return Error::not_done(ErrorCode::TooLarge, message);
+        }
+        AbortReason::LogRangeInUse => {
+            let message = "no log can be created while an application stores keys that start with \
+                32 bytes of 0xff and then 0xfe or 0xff; delete those keys";
+            return Error::not_done(ErrorCode::NotEmpty, message);
+        }
+        AbortReason::BadPosition => {
+            let message = "a restored position is out of order, or ahead of this cluster's clock";
+            return Error::not_done(ErrorCode::BadRequest, message);
+        }
         AbortReason::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
         AbortReason::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
         AbortReason::NotANumber => (ErrorCode::NotACounter, "the key's value is not an integer"),

@@ -9,6 +9,7 @@ use protocol::{Certainty, Error, ErrorCode, Item, OperationResult, RangeItem, Re
 
 use super::errors::explain;
 use super::kv::KvQuery;
+use super::log::UnfinishedPage;
 use super::page::MissingValues;
 use super::{Query, Step};
 use crate::api::op_result::OpResult;
@@ -28,6 +29,8 @@ pub(super) enum Partial {
     Result(OpResult),
     /// A query that continues once it has the values.
     Kv(Box<KvQuery>),
+    /// A page of a log.
+    Log(UnfinishedPage),
 }
 
 impl Fetch {
@@ -48,7 +51,11 @@ impl Fetch {
 
     /// See [`Query::result_bytes`].
     pub(crate) fn result_bytes(&self) -> usize {
-        if let Partial::Kv(query) = &self.partial { query.bytes() } else { 0 }
+        match &self.partial {
+            Partial::Kv(query) => query.bytes(),
+            Partial::Log(_) => self.bytes(),
+            Partial::Result(_) => 0,
+        }
     }
 
     /// Inserts the fetched values, and returns the result or the query that continues the read.
@@ -74,6 +81,7 @@ impl Fetch {
         Ok(match self.partial {
             Partial::Result(result) => Step::Done(result),
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
+            Partial::Log(page) => Step::Done(page.finish()?),
         })
     }
 
@@ -85,7 +93,7 @@ impl Fetch {
             }
             // The reads have set their watches, so they must not be repeated.
             Partial::Result(OpResult::Znode(_)) => Error { certainty: Certainty::Done, ..error },
-            Partial::Result(_) => error,
+            Partial::Result(_) | Partial::Log(_) => error,
             Partial::Kv(query) => explain(query.applied_revision(), error),
         }
     }
@@ -121,6 +129,9 @@ impl Partial {
             }
             Partial::Result(_) => unreachable!("only these results have values"),
             Partial::Kv(query) => query.for_each_new_value(visit),
+            Partial::Log(it) => {
+                it.page.batches.iter_mut().for_each(|batch| visit(&mut batch.bytes));
+            }
         }
     }
 }

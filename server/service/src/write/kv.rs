@@ -13,6 +13,7 @@ use state::{
     encode_transaction,
 };
 
+use super::reserved_keys::hide_reserved_keys;
 use crate::access::authorizer::Authorizer;
 use crate::api::kv::{Condition, Delete, Keys, KvOp, Operand, Put, Range, Transaction};
 use crate::read::{KvQuery, Query};
@@ -44,7 +45,8 @@ pub(crate) fn plan_kv(
     authorizer: &Authorizer,
     out: &mut BytesMut,
 ) -> Result<KvPlan, Error> {
-    Validator { limits, ordered: 0 }.validate(&mut op, 0)?;
+    Validator { limits, boundaries: authorizer.range_boundaries(), ordered: 0 }
+        .validate(&mut op, 0)?;
     if let Some(consistency) = op.read_consistency() {
         return Ok(KvPlan::Read(Query::kv(op), consistency));
     }
@@ -90,6 +92,8 @@ fn check_transaction(
 /// Checks an operation against the limits, and confines it to the application's keys.
 struct Validator<'a> {
     limits: &'a Limits,
+    /// The keys that a range must not cross.
+    boundaries: &'static [&'static [u8]],
     /// The number of less-than and greater-than comparisons of single values so far.
     ordered: usize,
 }
@@ -98,7 +102,9 @@ impl Validator<'_> {
     /// Validates `op`, which is nested in `depth` transactions.
     fn validate(&mut self, op: &mut KvOp, depth: u32) -> Result<(), Error> {
         match op {
-            KvOp::Range(Range { keys, .. }) | KvOp::Delete(Delete { keys, .. }) => confine(keys),
+            KvOp::Range(Range { keys, .. }) | KvOp::Delete(Delete { keys, .. }) => {
+                self.confine(keys);
+            }
             KvOp::Put(put) => self.validate_put(put)?,
             KvOp::Transaction(_) if depth == TRANSACTION_DEPTH_MAX => {
                 let message = format!("transactions are nested more than {depth} deep");
@@ -113,6 +119,13 @@ impl Validator<'_> {
             }
         }
         Ok(())
+    }
+
+    fn confine(&self, keys: &mut Keys) {
+        confine(keys);
+        if let Keys::Range(range) = keys {
+            hide_reserved_keys(range, self.boundaries);
+        }
     }
 
     fn validate_put(&self, Put { key, value, .. }: &Put) -> Result<(), Error> {
@@ -133,7 +146,7 @@ impl Validator<'_> {
     }
 
     fn validate_condition(&mut self, condition: &mut Condition) -> Result<(), Error> {
-        confine(&mut condition.keys);
+        self.confine(&mut condition.keys);
         // A compared value needs no limit of its own. A transaction that writes has a size limit.
         let Operand::Value(_) = &condition.operand else { return Ok(()) };
         self.ordered += usize::from(condition.relation.is_order());

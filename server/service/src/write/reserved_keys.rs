@@ -1,9 +1,10 @@
-//! Hides the reserved keys, which store users, roles and the znode tree, from range requests.
-//! Reserved keys sort after all application keys, so a request for all keys covers only application
-//! keys. Likewise, a request for all users and roles does not cover the tree.
+//! Hides the reserved keys, which store users, roles and the znode tree, and the keys of logs from
+//! range requests. They sort after all application keys, so a request for all keys covers only
+//! application keys. Likewise, a request for all users and roles does not cover the tree.
 
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Request};
+use state::RESERVED_KEYS;
 
 /// The keys that a range must not cross, in ascending order.
 type Boundaries = &'static [&'static [u8]];
@@ -12,11 +13,12 @@ type Boundaries = &'static [&'static [u8]];
 #[inline]
 pub(super) fn hide_in_request(request: &mut Request, boundaries: Boundaries) {
     match request {
-        Request::Range { range, .. }
-        | Request::Count { range, .. }
-        | Request::DeleteRange { range, .. } => hide_reserved_keys(range, boundaries),
-        Request::Scan(scan) => hide_reserved_keys(&mut scan.range, boundaries),
-        Request::Watch(watch) => hide_reserved_keys(&mut watch.range, boundaries),
+        Request::DeleteRange { range, .. } => hide_reserved_keys(range, boundaries),
+        Request::Range { range, .. } | Request::Count { range, .. } => {
+            hide_unless_backup(range, boundaries);
+        }
+        Request::Scan(scan) => hide_unless_backup(&mut scan.range, boundaries),
+        Request::Watch(watch) => hide_unless_backup(&mut watch.range, boundaries),
         Request::Transaction { operations, .. } => hide_in_operations(operations, boundaries),
         Request::Ping
         | Request::Status
@@ -81,6 +83,14 @@ fn hide_in_condition(condition: &mut Condition, boundaries: Boundaries) {
 pub(crate) fn hide_reserved_keys(range: &mut KeyRange, boundaries: Boundaries) {
     if let Some(limit) = truncated_end(&range.start, range.end.as_ref(), boundaries) {
         range.end = Some(limit);
+    }
+}
+
+/// Like [`hide_reserved_keys`], but a read that ends exactly at the reserved keys includes the logs.
+/// The backup tools of every release read that range, so none of them omits logs.
+pub(crate) fn hide_unless_backup(range: &mut KeyRange, boundaries: Boundaries) {
+    if range.end.as_deref() != Some(RESERVED_KEYS) {
+        hide_reserved_keys(range, boundaries);
     }
 }
 

@@ -13,6 +13,7 @@ mod kv;
 mod kv_model;
 mod leases;
 mod local_watches;
+mod logs;
 mod native_reads;
 mod outdated_access;
 mod quotas;

@@ -37,6 +37,15 @@ impl<'a> Summary<'a> {
             Operation::Append { key, value, life, .. } => {
                 ("append", key, Some(value), describe_lifetime(life))
             }
+            Operation::Log(operation) => {
+                let batch = Some(operation.value).filter(|value| !value.is_empty());
+                (
+                    operation.opcode.name(),
+                    operation.name(),
+                    batch,
+                    Some(format!("{:?}", operation.arguments)),
+                )
+            }
             Operation::Advance { key, token, .. } => {
                 ("advance", key, None, Some(format!("to token {token}")))
             }
@@ -125,6 +134,7 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
         | Operation::Add { .. }
         | Operation::PutSequential { .. }
         | Operation::Append { .. }
+        | Operation::Log(_)
         | Operation::LeaseCondition { .. }
         | Operation::PutWithLease { .. }
         | Operation::CheckRead { .. }

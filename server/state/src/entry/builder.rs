@@ -23,8 +23,9 @@ pub struct EntryBuilder {
     /// The number of less-than and greater-than value comparisons in the entry. Each one loads a
     /// value of arbitrary length before the entry is applied.
     ordered: usize,
-    /// The spans of the prefixes of the records that have no position yet.
-    unassigned: Vec<Range<usize>>,
+    /// The spans of the prefixes of the records that have no position yet, each with the number of
+    /// positions that it takes.
+    unassigned: Vec<(Range<usize>, u64)>,
 }
 
 impl EntryBuilder {
@@ -56,7 +57,8 @@ impl EntryBuilder {
             // A transaction has neither a key nor a value before its operations.
             let start = self.bytes.len() + COMMAND_HEADER_BYTES;
             let spans = operations.prefix_spans();
-            self.unassigned.extend(spans.map(|span| start + span.start..start + span.end));
+            self.unassigned
+                .extend(spans.map(|(span, count)| (start + span.start..start + span.end, count)));
         }
         self.bytes.put_slice(encoded_command);
         self.count += 1;
@@ -66,15 +68,15 @@ impl EntryBuilder {
     /// with the same prefix yield it once.
     pub fn unassigned_prefixes(&self) -> impl Iterator<Item = &[u8]> {
         let mut previous = None;
-        let prefixes = self.unassigned.iter().filter_map(|span| self.bytes.get(span.clone()));
+        let prefixes = self.unassigned.iter().filter_map(|(span, _)| self.bytes.get(span.clone()));
         prefixes.filter(move |prefix| previous.replace(*prefix) != Some(*prefix))
     }
 
     /// Gives the records of the commands so far consecutive positions after `last`, and returns the
     /// last position.
     pub fn assign_positions(&mut self, mut last: u64) -> u64 {
-        for prefix in self.unassigned.drain(..) {
-            last += 1;
+        for (prefix, count) in self.unassigned.drain(..) {
+            last += count;
             let digits = self.bytes.get_mut(prefix.end..).and_then(<[u8]>::first_chunk_mut);
             *digits.expect("the operations are valid") = position_digits(last);
         }

@@ -7,7 +7,7 @@ use super::layout::{LOCK_ACQUIRE, Parts, RawCommand, WAIT_TRY, decode_parts};
 use crate::command::{CommandRef, ExpectRef, Origin};
 use crate::hash::{Domain, ItemHash};
 use crate::import::{self, ImportMarker, LocatedChange};
-use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
+use crate::operation::{ConditionRef, LocatedOperation, LogOperation, Operation, Operations};
 use crate::rbac::Credential;
 use engine::bytes_reader::Cursor;
 
@@ -53,6 +53,7 @@ impl<'a> DecodedCommand<'a> {
         let put = |LocatedOperation { operation, value_checksum, key_offset }| {
             let (Operation::Put { key, value, .. }
             | Operation::Append { key, value, .. }
+            | Operation::Log(LogOperation { key, value: value @ [_, ..], .. })
             | Operation::PutWithLease { key, value: Some(value), .. }) = operation
             else {
                 return None;

@@ -105,6 +105,7 @@ impl<'a> Part<'a> {
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
             | Operation::Append { .. }
+            | Operation::Log(_)
             | Operation::Advance { .. }
             | Operation::PutWithLease { .. }
             | Operation::CheckRead { .. } => None,

@@ -505,6 +505,7 @@ impl Model {
                     self.change(&name, &Bytes::copy_from_slice(value)).end = end;
                     *changed = true;
                 }
+                Operation::Log(_) => unreachable!("logs have a model of their own"),
                 Operation::Append { key, value, life, number } => {
                     self.append(key, value, life).map_err(|why| (number, why))?;
                     *changed = true;

@@ -159,7 +159,10 @@ impl State {
                     return Some(Outcome::Forbidden(denial));
                 }
                 let outcome = self.perform(decoded, hints.key, source, budget)?;
-                self.sessions.record(origin, CachedResponse { outcome, fingerprint });
+                if !matches!(outcome, Outcome::TransactionUndone { why, .. } if why.is_temporary())
+                {
+                    self.sessions.record(origin, CachedResponse { outcome, fingerprint });
+                }
                 Some(outcome)
             }
         }
@@ -200,6 +203,9 @@ impl State {
                 }
                 let mod_revision = self.store.keys.mod_revision(key);
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
+            }
+            CommandRef::Transaction { .. } if decoded.operations().is_log_write() => {
+                self.write_logs(decoded.operations(), meta, source, budget)?
             }
             CommandRef::Transaction { .. } => {
                 let outcome = self.transact(decoded.operations(), hint, meta, source, budget)?;
@@ -329,7 +335,8 @@ impl State {
         // Search once for the key that the condition and the put of most transactions share.
         let unhinted = if hint == Hint::NONE { operations.first_key() } else { None };
         let hint = unhinted.map_or(hint, |key| self.store.keys.position(key));
-        let transaction = Transaction { operations, locks, sessions, source, hint };
+        let transaction =
+            Transaction { operations, level: self.level, locks, sessions, source, hint };
         let paused = self.paused_transaction.take().zip(self.incremental_delete.take());
         let (mut plan, mut copy) = match paused {
             Some(paused) => paused,
@@ -359,6 +366,26 @@ impl State {
                 Some(abort.outcome(revision))
             }
         }
+    }
+
+    /// Executes a transaction that changes logs, unless it repeats one that has been applied.
+    #[inline(never)]
+    fn write_logs(
+        &mut self,
+        operations: Operations<'_>,
+        meta: RevisionMeta,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        if let Some(position) = transaction::repeated_advance(&self.store.keys, operations) {
+            return Some(Outcome::Appended { revision: self.store.revision, position });
+        }
+        let outcome = self.transact(operations, Hint::NONE, meta, source, budget)?;
+        if !matches!(outcome, Outcome::TransactionUndone { .. }) {
+            let positions = operations.log_operations().map(|it| it.highest_position());
+            self.locks.grants = positions.fold(self.locks.grants, u64::max);
+        }
+        Some(outcome)
     }
 
     /// Compacts one `part` of the history, or both. Returns `None` if the budget ran out before the

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use protocol::KeyRange;
+use protocol::{CursorKind, KeyRange};
 use smallvec::SmallVec;
 use znode::Write;
 
@@ -18,7 +18,8 @@ use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
 use crate::keys::Keys;
 use crate::lease::Leases;
-use crate::operation::{Operation, Operations, prefix_of};
+use crate::log_format::{Cursor, Head, Mark, Part};
+use crate::operation::{LogOpcode, LogOperation, Operation, Operations, prefix_of};
 use crate::quota::{Amount, QuotaUse, decode_quota};
 use crate::rbac::Record;
 use crate::transaction::sequential_key;
@@ -309,6 +310,7 @@ impl Pass<'_> {
                 Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                     self.delete(start, end, charges);
                 }
+                Operation::Log(operation) => self.log(&operation, charges),
                 Operation::Condition(_)
                 | Operation::Require { .. }
                 | Operation::LeaseCondition { .. }
@@ -316,6 +318,48 @@ impl Pass<'_> {
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Charges an operation on a log. It ignores the log's timer and tasks, and what a trim frees.
+    fn log(&mut self, operation: &LogOperation<'_>, charges: &mut QuotaCharges) {
+        let (&LogOperation { opcode, key, value, .. }, (log, part)) =
+            (operation, operation.target());
+        match opcode {
+            LogOpcode::Append | LogOpcode::RestoreBatch => {
+                let size =
+                    Amount::one(key.len() + value.len()) + Amount::one(key.len() + 1 + Mark::BYTES);
+                self.create([key, key], Holder::None, size, charges);
+            }
+            LogOpcode::Open | LogOpcode::Move | LogOpcode::RestoreCursor => {
+                // A new consumer must be able to drain a log that has filled the memory.
+                let is_consumer = matches!(part, Part::Cursor(CursorKind::Consumer, _));
+                let holder = if is_consumer { Holder::LockRecipe } else { Holder::None };
+                let digits = if let Part::Cursor(_, []) = part { NUMBER_BYTES_MAX } else { 0 };
+                self.write(
+                    key,
+                    holder,
+                    |_| Amount::one(key.len() + digits + Cursor::BYTES),
+                    charges,
+                );
+            }
+            LogOpcode::Retain | LogOpcode::BeginRestore => {}
+            LogOpcode::Advance
+            | LogOpcode::Forget
+            | LogOpcode::Trim
+            | LogOpcode::Delete
+            | LogOpcode::FinishRestore
+            | LogOpcode::Expire
+            | LogOpcode::Merge => return,
+        }
+        let head = log.head();
+        if self.keys.item(&head).is_none() {
+            self.create(
+                [&head, &head],
+                Holder::None,
+                Amount::one(head.len() + Head::BYTES),
+                charges,
+            );
+        }
     }
 
     /// Charges an operation of the ZooKeeper client that has `session`.

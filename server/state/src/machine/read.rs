@@ -267,7 +267,8 @@ impl State {
         let source = &EntrySource { payload: &[], place: Location::new(0, 0), loaded: &loaded };
         let (locks, sessions, hint) = (&self.locks, &self.sessions, Hint::NONE);
         Some(
-            Transaction { operations, locks, sessions, source, hint }.evaluate(&self.store, budget),
+            Transaction { operations, level: self.level, locks, sessions, source, hint }
+                .evaluate(&self.store, budget),
         )
     }
 

@@ -58,12 +58,15 @@ impl OperationWriter {
     /// Requires: the operation is within the limits, and is not an `if`.
     pub fn write(&mut self, operation: &Operation<'_>) {
         let (header, start) = (Header::of(operation), self.out.len());
-        let Parts { key, value, appendix, .. } = Parts::of(operation);
+        let Parts { key, value, appendix, trailer, .. } = Parts::of(operation);
         self.out.reserve(header.bytes as usize);
         header.write(&mut self.out);
         self.out.put_slice(key);
         self.out.put_slice(value);
         self.out.put_slice(appendix);
+        if let Some(trailer) = trailer {
+            self.out.put_u64_le(trailer);
+        }
         self.out.put_bytes(0, start + header.bytes as usize - self.out.len());
     }
 
@@ -104,7 +107,7 @@ impl OperationWriter {
         length_u32(self.out.len() - start).into()
     }
 
-    fn write_request(&mut self, operations: &[protocol::Operation]) {
+    pub(super) fn write_request(&mut self, operations: &[protocol::Operation]) {
         for operation in operations {
             let number = self.next_number();
             match operation {

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use protocol::{Condition, Lifetime};
+use protocol::{Condition, CursorKind, Lifetime};
 
 use crate::command::{CommandRef, LockNames};
 use crate::lease::LeaseCommand;
-use crate::operation::{Operation, Operations, joined, prefix_of};
+use crate::log_format::{LOG_KEYS, Part};
+use crate::operation::{LogOpcode, LogOperation, Operation, Operations, joined, prefix_of};
 
 /// An action that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -70,6 +71,16 @@ impl Target<'_> {
     /// Returns whether the target has only keys from `first` on.
     pub(crate) fn starts_from(&self, first: &[u8]) -> bool {
         matches!(*self, Target::Key(start) | Target::Keys(start, _) if start >= first)
+    }
+
+    /// Returns whether the target has any key in the range of logs.
+    pub(crate) fn reaches_logs(&self) -> bool {
+        let reaches = |start: &[u8], end: Option<&[u8]>| {
+            end.is_none_or(|end| end > LOG_KEYS.max(start))
+                && (start < LOG_KEYS || start.starts_with(LOG_KEYS))
+        };
+        matches!(*self, Target::Key(key) if key.starts_with(LOG_KEYS))
+            || matches!(*self, Target::Keys(start, end) if reaches(start, end))
     }
 
     /// Returns whether the target has any key from the znode tree's prefix on.
@@ -211,6 +222,8 @@ pub enum Denial {
     Credential,
     /// The command would change the keys that store the znode tree.
     Tree,
+    /// The command would change the keys that store the logs.
+    Logs,
 }
 
 impl Denial {
@@ -236,6 +249,7 @@ impl fmt::Display for Denial {
             Denial::Everything => "do anything: the user no longer exists",
             Denial::Credential => "do anything with a revoked password or token",
             Denial::Tree => "write the keys of the znode tree, except through the ZooKeeper API",
+            Denial::Logs => "write the keys that store logs, except through the calls for logs",
         })
     }
 }
@@ -276,5 +290,23 @@ fn of_operation(
         }
         Operation::PutSequential { prefix, .. } => numbered(prefix),
         Operation::Append { key, .. } => numbered(prefix_of(key)),
+        Operation::Log(operation) => of_log_operation(&operation, &denial),
     }
+}
+
+/// Checks the permissions on a log's name as if it were a key. A consumer needs no permission to
+/// append if it may write the key `LOG/consumers/CONSUMER`.
+fn of_log_operation(
+    operation: &LogOperation<'_>,
+    denial: impl Fn(Permission<'_>) -> Option<Denial>,
+) -> Option<Denial> {
+    let (log, part) = operation.target();
+    let writes = || denial(Permission::key(Verb::Write, log.0));
+    if let Part::Cursor(CursorKind::Consumer, name) = part
+        && operation.opcode != LogOpcode::RestoreCursor
+    {
+        let own = || denial(Permission::key(Verb::Write, &[log.0, b"/consumers/", name].concat()));
+        return denial(Permission::key(Verb::Read, log.0)).or_else(|| writes().and_then(|_| own()));
+    }
+    if operation.opcode == LogOpcode::Merge { denial(Permission::ADMIN) } else { writes() }
 }

@@ -38,6 +38,16 @@ impl RangeSet {
         debug_assert!(self.0.is_sorted_by(|a, b| a.end.as_ref().is_some_and(|end| *end < b.start)));
     }
 
+    /// Removes the names from `end` on.
+    pub(super) fn truncate(&mut self, end: &[u8]) {
+        self.0.retain(|span| *span.start < *end);
+        if let Some(last) =
+            self.0.last_mut().filter(|it| it.end.as_deref().is_none_or(|it| it > end))
+        {
+            last.end = Some(end.into());
+        }
+    }
+
     /// Returns whether a range contains `name`.
     pub(super) fn contains(&self, name: &[u8]) -> bool {
         self.from(name).is_some_and(|span| span.end.as_deref().is_none_or(|end| name < end))

@@ -4,12 +4,13 @@ use bytes::{Bytes, BytesMut};
 use protocol::{Condition, Lifetime, Operation, record_key};
 use state::fuzzing::harness::*;
 use state::{
-    APPEND_LEVEL, AbortReason, ApplyError, Command, EntryBuilder, EntryError, Origin, Outcome,
-    VALUE_BYTES_MAX, Wait, encode_appends, encode_command, encode_operations, open_command,
+    APPEND_LEVEL, AbortReason, ApplyError, Command, EntryBuilder, EntryError, LOG_LEVEL, Origin,
+    Outcome, VALUE_BYTES_MAX, Wait, encode_appends, encode_command, encode_operations,
+    open_command,
 };
 
 use crate::golden::check;
-use crate::shorthands::node_at;
+use crate::shorthands::{abort_reason, node_at, transact};
 
 fn record(value: impl Into<Bytes>) -> Operation {
     Operation::put_sequential(Lifetime::Endless, "log/", value)
@@ -94,6 +95,16 @@ fn record_is_never_appended_at_or_before_a_stored_one() {
     }
     let outcome = append(&mut node, 5, Origin::NONE, &[record("a")]);
     assert_eq!(outcome, Outcome::Appended { revision: 4, position: 6 });
+}
+
+/// Regression: a sequential put took the revision as its number, and so landed behind the readers.
+#[test]
+fn sequential_put_before_a_record_fails_from_the_level_of_logs_on() {
+    for (level, expected) in [(LOG_LEVEL - 1, None), (LOG_LEVEL, Some(AbortReason::KeyExists))] {
+        let mut node = node_at(level);
+        append(&mut node, 12, Origin::NONE, &[record("a")]);
+        assert_eq!(abort_reason(transact(&mut node, &[record("b")])), expected);
+    }
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod large_deletes;
 mod large_releases;
 mod leases;
 mod locks;
+mod logs;
 mod memory;
 mod metadata;
 mod model_test;

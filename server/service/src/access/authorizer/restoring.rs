@@ -73,6 +73,8 @@ impl Authorizer {
             Query::Quotas => true,
             Query::KvGet { .. }
             | Query::Watch(_)
+            | Query::Log(_)
+            | Query::Logs(_)
             | Query::Readers
             | Query::Lease(_)
             | Query::LeasePage { .. }

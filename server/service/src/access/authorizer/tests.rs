@@ -2,7 +2,7 @@
 //! just inside and just outside the granted range.
 
 use bytes::Bytes;
-use protocol::{Scan, Watch};
+use protocol::{LogRead, LogStart, Scan, Watch};
 use state::{Grant, Record, ResourceKind, Verbs};
 
 use super::*;
@@ -119,7 +119,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         for op in kv_reads(&Keys::One(name.clone())) {
             queries.push((Query::kv(op), READ_KEYS, is_within));
         }
+        let read = LogRead { log: name.clone(), id: 0, start: LogStart::Beginning, wait: false };
         queries.extend([
+            (Query::Log(Box::new(read)), READ_KEYS, is_within),
             (Query::get(name.clone(), 0), READ_KEYS, is_within),
             (Query::get(name.clone(), 5), READ_KEYS, is_within),
             (Query::History { key: name.clone(), before: 0, limit: 0 }, READ_KEYS, is_within),
@@ -138,6 +140,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         queries.extend([
             (Query::Scan(scan.clone()), READ_KEYS, is_within),
             (read_only(Operation::Read(scan.clone())), READ_KEYS, is_within),
+            (Query::Logs(range.clone()), READ_KEYS, is_within),
             (Query::Count(count), READ_KEYS, is_within),
             (Query::Watch(Watch::new(range.clone())), WATCH_KEYS, is_within),
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
@@ -159,7 +162,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     assert_rows!(queries: [
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
         Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::KvGet { .. },
-        Query::Readers, Query::Locks { .. }, Query::Lock { .. }
+        Query::Readers, Query::Locks { .. }, Query::Lock { .. }, Query::Log(_), Query::Logs(_)
     ] but not [
         // Omitted, because the permissions for a lease depend on the keys that are attached to the
         // lease.

@@ -49,7 +49,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 45] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 48] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -94,6 +94,9 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 45] = [
     (kind::LOCK_QUERY, "lock_query", Some(LatencyClass::Read)),
     (kind::LOCK_CLAIM, "lock_claim", Some(LatencyClass::Lock)),
     (kind::LOCKS, "locks", Some(LatencyClass::Read)),
+    (kind::LOG_WRITE, "log_write", Some(LatencyClass::Write)),
+    (kind::LOG_READ, "log_read", None),
+    (kind::LOG_LIST, "log_list", None),
     (0, UNKNOWN, None),
 ];
 
@@ -263,6 +266,7 @@ mod tests {
             let decoded = Request::decode(number, Bytes::new());
             let is_request = !matches!(decoded, Err(DecodeError::UnknownKind { .. }))
                 || number == kind::APPEND
+                || protocol::LogRequest::has_kind(number)
                 || protocol::StreamRequest::has_kind(number)
                 || protocol::BulkRequest::has_kind(number);
             let is_named = KINDS.iter().any(|(known, ..)| *known == number);

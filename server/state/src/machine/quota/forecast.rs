@@ -118,6 +118,7 @@ impl<'a> Forecast<'a> {
             | Operation::Condition(_)
             | Operation::LeaseCondition { .. }
             | Operation::CheckRead { .. }
+            | Operation::Log(_)
             | Operation::Delete { .. }
             | Operation::DeleteUnlimited { .. } => false,
         }

@@ -6,7 +6,8 @@
 //!
 //! - one of the first keys of a session or a lease, including an ephemeral znode;
 //! - a container znode, which the lock recipes create as the parent;
-//! - a fencing register.
+//! - a fencing register;
+//! - the cursor of a log's consumer.
 
 use protocol::Lifetime;
 use znode::Mode;
@@ -67,7 +68,7 @@ pub(super) enum Holder {
     Clock,
     Session(u64),
     Lease(i64),
-    /// The key is a fencing register or a container znode.
+    /// The key is a fencing register, a container znode or a consumer.
     LockRecipe,
 }
 

@@ -12,6 +12,7 @@ use znode::Write;
 use crate::command::CommandRef;
 use crate::entry::peek_command;
 use crate::lease::LeaseCommand;
+use crate::log_format::LOG_KEYS;
 use crate::operation::{Operation, Operations, prefix_of};
 use crate::rbac::RESERVED_KEYS;
 
@@ -102,6 +103,7 @@ impl Writes {
             | Operation::Advance { key, .. } => self.add_key(key),
             Operation::PutSequential { prefix, .. } => self.add_numbered(prefix),
             Operation::Append { key, .. } => self.add_numbered(prefix_of(key)),
+            Operation::Log(_) => self.add_range(LOG_KEYS, Some(RESERVED_KEYS)),
             Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                 self.add_range(start, end);
             }

@@ -1,0 +1,46 @@
+//! The metrics of logs and their consumers.
+
+use protocol::LogStatus;
+
+use super::metric::{Kind, Metric, Sample};
+use super::snapshot::Snapshot;
+
+pub(super) const LOG_METRICS: &[Metric] = &[
+    Metric {
+        name: "holdfast_log_bytes",
+        kind: Kind::Gauge,
+        labels: &["log"],
+        help: "Size of each log. With authentication, a label is the ID in `holdfast log list`, and not the name",
+        read: |snapshot| {
+            let sample =
+                |log: &LogStatus| Sample::labelled([&label(snapshot, &log.name)], log.bytes);
+            snapshot.logs.iter().map(sample).collect()
+        },
+    },
+    Metric {
+        name: "holdfast_log_consumer_lag_messages",
+        kind: Kind::Gauge,
+        labels: &["log", "consumer"],
+        help: "Retained messages that each named consumer has not committed",
+        read: |snapshot| {
+            let consumers =
+                snapshot.logs.iter().flat_map(|log| log.consumers.iter().map(move |it| (log, it)));
+            let samples = consumers.map(|(log, consumer)| {
+                Sample::labelled(
+                    [&label(snapshot, &log.name), &label(snapshot, &consumer.name)],
+                    consumer.lag,
+                )
+            });
+            samples.collect()
+        },
+    },
+];
+
+/// Metrics need no login, so they show names only if every client may read them. A name that would
+/// need escaping is replaced too.
+fn label(snapshot: &Snapshot, name: &[u8]) -> String {
+    if snapshot.hides_names || name.iter().any(|byte| matches!(byte, b'"' | b'\\')) {
+        return state::log_name_id(name);
+    }
+    String::from_utf8_lossy(name).into_owned()
+}

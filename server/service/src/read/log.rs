@@ -1,0 +1,171 @@
+//! Reads and lists logs.
+//!
+//! A reader has *missed* messages if the log had any from the reader's position on that a trim has
+//! discarded. The head tells that for deleted batches. A trim within a batch only raises the floor,
+//! so for the first batch of a page it is decided from the batch's spans, once its value is loaded.
+
+use bytes::Bytes;
+use protocol::{
+    Batch, Error, ErrorCode, KeyRange, LogPage, LogRead, LogResponse, LogStart, StoredBatch,
+};
+use state::mutant::{self, Mutant};
+use state::{ApplyBudget, LogView, log_tail_keys};
+
+use super::errors::restoring_error;
+use super::fetch::{Fetch, Partial};
+use super::page::Page;
+use super::{Reply, STEP_COST_MAX, Step, View};
+use crate::api::op_result::OpResult;
+
+/// A page of a list takes no further log once it has this size. One log takes less than 300 KiB.
+const LIST_BYTES_MAX: usize = 256 << 10;
+/// The work of one log or one consumer in a list, in the unit of [`STEP_COST_MAX`].
+const STATUS_COST: usize = 8;
+
+/// A read that has found no message, and waits until one of `keys` changes after `revision`.
+#[derive(Debug)]
+pub(crate) struct LogWait {
+    pub(crate) keys: KeyRange,
+    pub(crate) revision: u64,
+    /// The read that follows the wait.
+    pub(crate) read: LogRead,
+}
+
+/// A page whose exact start is not known until its first batch is loaded.
+#[derive(Debug)]
+pub(super) struct UnfinishedPage {
+    log: Bytes,
+    /// `start` is the lowest position that the reader wants.
+    pub(super) page: LogPage,
+    /// The earliest time that the reader wants.
+    time_ms_min: u64,
+    /// The position from which the log retains all messages.
+    beginning: u64,
+}
+
+impl View<'_> {
+    /// Reads one page of a log.
+    pub(super) fn read_log(
+        &self,
+        read: LogRead,
+        budget: &mut ApplyBudget,
+    ) -> Result<Step<Reply>, Error> {
+        let log = self.state.log(&read.log);
+        let (id, beginning) = log.as_ref().map_or((0, 1), |log| (log.id(), log.beginning()));
+        let start = self.start_of(&read, log.as_ref())?;
+        let mut page = LogPage { id, start, next: start, more: false, batches: Vec::new() };
+        let mut size = Page::new(0);
+        for (log, batch) in
+            log.iter().flat_map(|log| log.batches_from(start).map(move |it| (log, it)))
+        {
+            let bytes = StoredBatch::OVERHEAD_BYTES + batch.item.value_bytes as usize;
+            if page.batches.len() >= STEP_COST_MAX || !size.try_add(bytes) {
+                page.more = true;
+                break;
+            }
+            let bytes =
+                self.load(log.batch_key(batch.position).as_ref(), &batch.item, false, &mut size);
+            page.batches.push(StoredBatch {
+                position: batch.position,
+                time_ms: batch.time_ms(),
+                bytes,
+            });
+            page.next = batch.position + 1;
+        }
+        budget.spend(page.batches.len() as u64);
+        if page.batches.is_empty() && read.wait {
+            let (keys, revision) = (log_tail_keys(&read.log, start), self.state.revision());
+            let read = LogRead { id, start: LogStart::Position(start), wait: false, ..read };
+            return Ok(Step::Done(Reply::Waits(Box::new(LogWait { keys, revision, read }))));
+        }
+        let time_ms_min = if let LogStart::Time(time_ms) = read.start { time_ms } else { 0 };
+        let page = UnfinishedPage { log: read.log, page, time_ms_min, beginning };
+        Ok(match size.into_missing(self.reader) {
+            None => Step::Done(Reply::Result(page.finish()?)),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Log(page), missing)),
+        })
+    }
+
+    /// Lists one page of the logs whose names are in a range.
+    pub(super) fn list_logs(&self, names: &KeyRange, budget: &mut ApplyBudget) -> OpResult {
+        let (mut logs, mut bytes, mut cost) = (Vec::new(), 0, 0);
+        let mut views = self.state.logs(&names.start, names.end.as_deref()).peekable();
+        while let Some(view) = views.next_if(|_| bytes < LIST_BYTES_MAX && cost < STEP_COST_MAX) {
+            let status = view.status();
+            bytes += status.encoded_bytes();
+            cost += STATUS_COST * (1 + status.consumers.len());
+            logs.push(status);
+        }
+        budget.spend(cost as u64);
+        OpResult::Log(LogResponse::List { logs, more: views.peek().is_some() })
+    }
+
+    /// Returns the position at which a read starts, or why the reader cannot continue there.
+    fn start_of(&self, read: &LogRead, log: Option<&LogView<'_>>) -> Result<u64, Error> {
+        if read.id != 0 && log.map(LogView::id) != Some(read.id) {
+            let name = String::from_utf8_lossy(&read.log);
+            let message = format!(
+                "log `{name}` was deleted or replaced by a restore while it was being read"
+            );
+            return Err(Error::not_done(ErrorCode::MessagesMissed, message));
+        }
+        if log.is_some_and(LogView::is_restoring) {
+            return Err(restoring_error());
+        }
+        let end = || log.map_or(0, LogView::last) + 1;
+        let beginning = log.map_or(1, LogView::beginning);
+        let position = match read.start {
+            LogStart::Beginning | LogStart::Position(0) => return Ok(beginning),
+            LogStart::End => return Ok(end()),
+            LogStart::Time(time_ms) => {
+                let batch = log.and_then(|log| log.batch_since(time_ms));
+                return Ok(batch.map_or_else(end, |batch| batch.first().max(beginning)));
+            }
+            LogStart::Position(position) => position,
+        };
+        // Later messages could get lower positions than this one, and the reader would drop them.
+        let counter = self.state.grants().max(self.state.revision());
+        if position > counter + 1 && position > end() {
+            let message = format!(
+                "position {position} is in the future; the cluster has assigned positions up to \
+                 {counter}"
+            );
+            return Err(Error::not_done(ErrorCode::FutureRevision, message));
+        }
+        if log.is_some_and(|log| position <= log.deleted())
+            && !mutant::is(Mutant::LogTrimUnreported)
+        {
+            return Err(missed(&read.log, position, beginning));
+        }
+        Ok(position)
+    }
+}
+
+impl UnfinishedPage {
+    /// Finds the first message that the reader wants.
+    ///
+    /// Requires: the batches are loaded.
+    pub(super) fn finish(self) -> Result<OpResult, Error> {
+        let UnfinishedPage { log, mut page, time_ms_min, beginning } = self;
+        if let Some(StoredBatch { position, time_ms, bytes }) = page.batches.first() {
+            let batch = Batch::open(bytes)
+                .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
+            let first =
+                batch.seek((*position, *time_ms), (page.start, time_ms_min)).unwrap_or(*position);
+            if first < beginning {
+                return Err(missed(&log, page.start, beginning));
+            }
+            page.start = first;
+        }
+        Ok(OpResult::Log(LogResponse::Page(page)))
+    }
+}
+
+fn missed(log: &[u8], position: u64, beginning: u64) -> Error {
+    let message = format!(
+        "the reader of log `{}` is at position {position}, but the messages below position \
+         {beginning} have been trimmed",
+        String::from_utf8_lossy(log)
+    );
+    Error::not_done(ErrorCode::MessagesMissed, message)
+}

@@ -1,0 +1,61 @@
+//! Translates the requests for logs into commands and queries.
+
+use bytes::BytesMut;
+use protocol::{
+    Batch, Consistency, Error, ErrorCode, LogAction, LogOperation, LogRequest, LogWrite, Operation,
+};
+use replica::SpaceNeed;
+use state::{CommandRef, encode_log_write};
+
+use super::reserved_keys::hide_in_operations;
+use super::{CommandWriter, Plan, plan_write};
+use crate::access::authorizer::Authorizer;
+use crate::read::Query;
+
+/// Decides how to execute a valid request. For a write, checks its batches and the permissions, and
+/// encodes its command into `bytes`.
+pub(crate) fn plan_log(
+    request: LogRequest,
+    authorizer: &Authorizer,
+    bytes: &mut BytesMut,
+) -> Result<Plan, Error> {
+    let query = match request {
+        LogRequest::Write(write) => {
+            return plan_log_write(write, &mut CommandWriter { authorizer, bytes });
+        }
+        LogRequest::Read(read) => Query::log(read),
+        LogRequest::List(names) => Query::Logs(names),
+        _ => unreachable!("the protocol crate of this release has no other request for logs"),
+    };
+    Ok(Plan::Read(query, Consistency::Linearizable))
+}
+
+fn plan_log_write(mut write: LogWrite, out: &mut CommandWriter<'_>) -> Result<Plan, Error> {
+    write.log_operations.iter().try_for_each(check_batch)?;
+    hide_in_operations(&mut write.operations, out.authorizer.range_boundaries());
+    let frees = |it: &LogOperation| {
+        matches!(it.action, LogAction::Trim { .. } | LogAction::Delete | LogAction::Forget { .. })
+    };
+    let stores =
+        write.operations.iter().any(Operation::stores) || !write.log_operations.iter().all(frees);
+    let room = if stores { SpaceNeed::Needs } else { SpaceNeed::Frees };
+    let operations = &encode_log_write(&write);
+    plan_write(write.origin, room, &CommandRef::Transaction { operations }, out)
+}
+
+fn check_batch(operation: &LogOperation) -> Result<(), Error> {
+    let Some(bytes) = operation.action.batch() else { return Ok(()) };
+    let problem = match Batch::open(bytes).and_then(|batch| batch.check().map(|()| batch.summary()))
+    {
+        Err(error) => error.to_string(),
+        Ok(summary)
+            if summary.spans > 1 && matches!(operation.action, LogAction::Append { .. }) =>
+        {
+            "an appended batch must have one span".to_owned()
+        }
+        Ok(_) => return Ok(()),
+    };
+    let message =
+        format!("malformed batch for log `{}`: {problem}", String::from_utf8_lossy(&operation.log));
+    Err(Error::not_done(ErrorCode::BadRequest, message))
+}

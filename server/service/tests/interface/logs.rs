@@ -1,0 +1,282 @@
+//! Reads of logs, and their permissions, quotas and separation from keys.
+
+use bytes::Bytes;
+use protocol::{
+    Batch, BatchBuilder, BulkRequest, CursorKind, Error, ErrorCode, KeyRange, LogAction, LogPage,
+    LogRead, LogRequest, LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Origin, Quota,
+    QuotaScope, Request, Response, Scan,
+};
+use service::authenticator::{Caller, Proof};
+use service::kv::{self, Keys, KvOp, KvResult};
+use service::simulated::Cluster;
+use service::{Op, OpResult, Output};
+use state::{Grant, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
+
+use crate::client::{Client, catch_up, execute, put};
+
+fn result_of(output: Output) -> Result<OpResult, Error> {
+    if let Output::Value { value, .. } = output {
+        return Ok(value);
+    }
+    let Output::Reply { result, .. } = output else { panic!("{output:?}") };
+    result.map(OpResult::Response)
+}
+
+/// Calls through a follower, and retries as a client library does.
+fn call_as(
+    cluster: &mut Cluster,
+    caller: &Caller,
+    op: impl Into<Op>,
+) -> Result<OpResult, ErrorCode> {
+    let (mut client, op): (_, Op) = (Client::of(cluster, cluster.follower()), op.into());
+    client.dispatcher.set_caller(caller.clone());
+    let mut attempts = (0..1_000).map(|_| {
+        client.submit(op.clone());
+        result_of(client.next(cluster)).map_err(|error| error.code)
+    });
+    attempts.find(|it| !matches!(it, Err(ErrorCode::TooManyRequests))).expect("the leader decides")
+}
+
+fn call(cluster: &mut Cluster, op: impl Into<Op>) -> Result<OpResult, ErrorCode> {
+    call_as(cluster, &Caller::Nobody, op)
+}
+
+fn write(log: &'static str, action: LogAction) -> Op {
+    Op::Log(LogRequest::Write(LogWrite::new(log, [action])))
+}
+
+fn appending(log: &'static str, messages: &[&str]) -> Op {
+    let mut builder = BatchBuilder::new();
+    for message in messages {
+        builder.push(message.as_bytes());
+    }
+    write(log, LogAction::Append { batch: builder.finish().unwrap(), last: None })
+}
+
+fn append(cluster: &mut Cluster, log: &'static str, messages: &[&str]) -> u64 {
+    let result = call(cluster, appending(log, messages));
+    let Ok(OpResult::Log(LogResponse::Written { number, .. })) = result else {
+        panic!("{result:?}")
+    };
+    number
+}
+
+fn reading(log: &'static str, id: u64, start: LogStart, wait: bool) -> Op {
+    Op::Log(LogRequest::Read(LogRead { log: log.into(), id, start, wait }))
+}
+
+fn page_of(result: OpResult) -> LogPage {
+    let OpResult::Log(LogResponse::Page(page)) = result else { panic!("{result:?}") };
+    page
+}
+
+/// Returns the position and the time of each message that a reader takes from `page`.
+fn messages(page: &LogPage) -> Vec<(u64, u64)> {
+    let mut found = Vec::new();
+    for batch in &page.batches {
+        let mut messages =
+            Batch::open(&batch.bytes).unwrap().messages(batch.position, batch.time_ms);
+        while let Some(message) = messages.next(&batch.bytes).unwrap() {
+            found.extend(
+                (message.position >= page.start).then_some((message.position, message.time_ms)),
+            );
+        }
+    }
+    found
+}
+
+/// Returns the position of the first message from `start` on.
+fn first(cluster: &mut Cluster, start: LogStart) -> Result<Option<u64>, ErrorCode> {
+    let page = page_of(call(cluster, reading("log", 0, start, false))?);
+    Ok(messages(&page).first().map(|(position, _)| *position))
+}
+
+fn list(cluster: &mut Cluster, names: KeyRange) -> Vec<LogStatus> {
+    let result = call(cluster, Op::Log(LogRequest::List(names)));
+    let Ok(OpResult::Log(LogResponse::List { logs, more: false })) = result else {
+        panic!("{result:?}")
+    };
+    logs
+}
+
+/// Appends three messages with gaps between them, and waits until they are merged into one batch
+/// that a large one follows. Returns their positions and times.
+fn merged(cluster: &mut Cluster) -> Vec<(u64, u64)> {
+    for _ in 0..3 {
+        append(cluster, "log", &[&"x".repeat(100)]);
+        append(cluster, "other", &["a", "gap"]);
+    }
+    append(cluster, "log", &[&"x".repeat(32 << 10)]);
+    let mut pages = (0..1_000)
+        .map(|_| page_of(call(cluster, reading("log", 0, LogStart::Beginning, false)).unwrap()));
+    messages(&pages.find(|page| page.batches.len() == 2).expect("the leader merges"))
+}
+
+/// Regression: a reader that a trim had overtaken continued without an error.
+#[test]
+fn reader_fails_exactly_if_a_trim_has_discarded_a_message_that_it_has_not_read() {
+    let cluster = &mut Cluster::start(3);
+    let positions: Vec<u64> = merged(cluster).into_iter().map(|(position, _)| position).collect();
+    for kept in 1..4 {
+        call(cluster, write("log", LogAction::Trim { before: positions[kept] })).unwrap();
+        let (trimmed, next) = (positions[kept - 1], Ok(Some(positions[kept])));
+        assert_eq!(first(cluster, LogStart::Position(trimmed)), Err(ErrorCode::MessagesMissed));
+        for start in [LogStart::Position(trimmed + 1), LogStart::Beginning, LogStart::Time(0)] {
+            assert_eq!(first(cluster, start), next);
+        }
+    }
+    assert_eq!(first(cluster, LogStart::Position(1 << 40)), Err(ErrorCode::FutureRevision));
+}
+
+#[test]
+fn reader_starts_at_a_time_within_a_merged_batch() {
+    let cluster = &mut Cluster::start(3);
+    let stored = merged(cluster);
+    for (position, time_ms) in &stored {
+        assert_eq!(first(cluster, LogStart::Time(*time_ms)), Ok(Some(*position)));
+    }
+    for start in [LogStart::Time(stored[3].1 + 1), LogStart::End] {
+        assert_eq!(first(cluster, start), Ok(None));
+    }
+}
+
+#[test]
+fn waiting_reader_wakes_for_a_new_log_a_message_and_a_delete() {
+    let cluster = &mut Cluster::start(3);
+    let (mut reader, mut id, mut start) =
+        (Client::of(cluster, cluster.follower()), 0, LogStart::End);
+    for _ in 0..2 {
+        reader.submit(reading("log", id, start, true));
+        reader.assert_silent(cluster, 50);
+        append(cluster, "log-2", &["a"]);
+        reader.assert_silent(cluster, 50);
+        let position = append(cluster, "log", &["a"]);
+        let page = page_of(result_of(reader.next(cluster)).unwrap());
+        assert_eq!((page.start, page.next), (position, position + 1));
+        (id, start) = (page.id, LogStart::Position(page.next));
+    }
+    reader.submit(reading("log", id, start, true));
+    reader.assert_silent(cluster, 50);
+    call(cluster, write("log", LogAction::Delete)).unwrap();
+    assert_eq!(result_of(reader.next(cluster)).unwrap_err().code, ErrorCode::MessagesMissed);
+    append(cluster, "log", &["a"]);
+    assert_eq!(
+        call(cluster, reading("log", id, start, false)).unwrap_err(),
+        ErrorCode::MessagesMissed
+    );
+}
+
+#[test]
+fn leader_enforces_the_age_and_the_size() {
+    let cluster = &mut Cluster::start(3);
+    call(cluster, write("aged", LogAction::Retain(LogRetention { age_ms: 2_000, bytes: 0 })))
+        .unwrap();
+    call(cluster, write("sized", LogAction::Retain(LogRetention { age_ms: 0, bytes: 2_500 })))
+        .unwrap();
+    for log in ["aged", "sized"].repeat(4) {
+        append(cluster, log, &[&"x".repeat(1_000)]);
+    }
+    for (ms, expected) in [(1_000, [4, 2]), (2_500, [0, 2])] {
+        (0..ms).for_each(|_| cluster.step());
+        assert_eq!(
+            list(cluster, KeyRange::all()).iter().map(|it| it.messages).collect::<Vec<_>>(),
+            expected
+        );
+    }
+}
+
+#[test]
+fn malformed_batch_is_rejected_and_creates_no_log() {
+    let cluster = &mut Cluster::start(3);
+    let two_spans = b"\x01\0\x02\x05\x01\0\0\x01\0\x01a\x01b";
+    for batch in
+        [&b"plain value"[..], b"\x01\0\x01\0\x02\0\x01a", b"\x01\0\x01\0\x01\0\x01ab", two_spans]
+    {
+        let append =
+            write("log", LogAction::Append { batch: Bytes::from_static(batch), last: None });
+        assert_eq!(call(cluster, append).unwrap_err(), ErrorCode::BadRequest);
+    }
+    assert_eq!(list(cluster, KeyRange::all()), []);
+}
+
+#[test]
+fn only_the_range_of_a_backup_includes_logs() {
+    let cluster = &mut Cluster::start(3);
+    execute(cluster, [put("key", 1)]);
+    append(cluster, "log", &["a"]);
+    let mut keys = |range| match call(cluster, Request::Scan(Scan::new(range))) {
+        Ok(OpResult::Response(Response::Range { items, .. })) => items.len(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!((keys(KeyRange::all()), keys(KeyRange::between("", RESERVED_KEYS))), (1, 5));
+    let listed = call(cluster, KvOp::Range(kv::Range::new(Keys::Range(KeyRange::all()))));
+    assert!(matches!(listed, Ok(OpResult::Kv(KvResult::Range { count: 1, .. }))), "{listed:?}");
+    let delete = |range| Request::DeleteRange { origin: Origin::NONE, range };
+    call(cluster, delete(KeyRange::between("", RESERVED_KEYS))).unwrap();
+    assert_eq!(
+        call(cluster, delete(KeyRange::prefix(LOG_KEYS))).unwrap_err(),
+        ErrorCode::PermissionDenied
+    );
+    assert_eq!(list(cluster, KeyRange::key("log"))[0].messages, 1);
+}
+
+#[test]
+fn quota_on_a_prefix_counts_its_logs_and_lets_them_be_trimmed() {
+    let cluster = &mut Cluster::start(3);
+    let large = "x".repeat(40_000);
+    append(cluster, "t/log", &[&large]);
+    let quota =
+        Quota { scope: QuotaScope::Prefix("t/".into()), keys_max: None, bytes_max: Some(100_000) };
+    call(cluster, BulkRequest::SetQuota(quota)).unwrap();
+    append(cluster, "t/log", &[&large]);
+    assert_eq!(
+        call(cluster, appending("t/other", &[&large])).unwrap_err(),
+        ErrorCode::ResourceExhausted
+    );
+    append(cluster, "u/log", &[&large]);
+    call(cluster, write("t/log", LogAction::Trim { before: u64::MAX })).unwrap();
+    append(cluster, "t/other", &[&large, &large]);
+}
+
+#[test]
+fn permissions_apply_to_the_names_of_logs() {
+    let cluster = &mut Cluster::start(3);
+    append(cluster, "billing", &["secret"]);
+    append(cluster, "orders", &["a"]);
+    let grant = |verb, start: &'static [u8], end: Option<&'static [u8]>| {
+        let grant = Grant { verbs: Verbs::of([verb]), over: ResourceKind::Keys, start, end };
+        Record::Grant { role: "role", grant }
+    };
+    let records = [
+        grant(Verb::Read, b"m", None),
+        grant(Verb::Write, b"orders/consumers/mine", Some(b"orders/consumers/mine\0")),
+        grant(Verb::Write, b"out/", Some(b"out0")),
+        Record::Member { user: "app", role: "role" },
+        Record::User("app"),
+    ];
+    let revision = execute(cluster, records.map(crate::client::put_record));
+    let follower = cluster.follower();
+    catch_up(cluster, follower, revision);
+    let app = Caller::User { name: "app".to_owned(), proof: Proof::Password { revision } };
+    let open = |log, name: &'static str| {
+        write(log, LogAction::Open { kind: CursorKind::Consumer, name: name.into() })
+    };
+    let scan = |range| Op::from(Request::Scan(Scan::new(range)));
+    for (op, is_allowed) in [
+        (reading("orders", 0, LogStart::Beginning, false), true),
+        (reading("billing", 0, LogStart::Beginning, false), false),
+        (open("orders", "mine"), true),
+        (open("orders", "theirs"), false),
+        (appending("orders", &["a"]), false),
+        (write("orders", LogAction::Trim { before: 9 }), false),
+        (appending("out/log", &["a"]), true),
+        (Op::Log(LogRequest::List(KeyRange::from("m"))), true),
+        (Op::Log(LogRequest::List(KeyRange::all())), false),
+        (scan(KeyRange::from("m")), true),
+        (scan(KeyRange::between("m", RESERVED_KEYS)), false),
+        (scan(KeyRange::prefix([LOG_KEYS, b"billing"].concat())), false),
+    ] {
+        let denial = call_as(cluster, &app, op.clone()).err();
+        assert_eq!(denial, (!is_allowed).then_some(ErrorCode::PermissionDenied), "{op:?}");
+    }
+}

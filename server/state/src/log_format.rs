@@ -1,0 +1,14 @@
+//! How logs are stored as keys. `docs/internals/state-format.md` specifies the layout.
+//!
+//! Only batches are long values. Every other record is inline, so that applying an operation of a
+//! log never reads from disk.
+
+mod key;
+mod record;
+
+pub use key::{LOG_KEYS, log_key_range};
+pub(crate) use key::{
+    LogKey, LogKeys, Part, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
+};
+pub use record::LogRecord;
+pub(crate) use record::{Cursor, Head, Mark};

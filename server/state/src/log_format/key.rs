@@ -1,0 +1,168 @@
+//! The keys of logs.
+//!
+//! ```text
+//! LOG_KEYS                          the root, which exists while the range holds logs
+//! LOG_KEYS 1 time name              a timer: when retention must trim the log
+//! LOG_KEYS 2 name 0 position        a task: a run of small batches to merge
+//! LOG_KEYS name 0 1 position        a batch
+//! LOG_KEYS name 0 1 position 0      its mark
+//! LOG_KEYS name 0 2                 the head
+//! LOG_KEYS name 0 3 name            a consumer
+//! LOG_KEYS name 0 4 name            a named producer
+//! LOG_KEYS name 0 5 epoch           a producer without a name
+//! ```
+//!
+//! Numbers have 20 decimal digits. A name has no control character, so no log's keys lie among those
+//! of another.
+
+use bytes::Bytes;
+use protocol::{
+    CursorKind, KeyRange, SEQUENTIAL_DIGITS, is_log_name, position_digits, record_position,
+};
+use smallvec::SmallVec;
+
+/// The prefix of all keys of logs. They are the last keys before the reserved ones.
+pub const LOG_KEYS: &[u8] = &{
+    let mut prefix = [0xff; 33];
+    prefix[32] = 0xfe;
+    prefix
+};
+
+/// The byte that follows [`LOG_KEYS`] in a timer.
+pub(crate) const TIMERS: u8 = 1;
+/// The byte that follows [`LOG_KEYS`] in a task.
+pub(crate) const TASKS: u8 = 2;
+
+const BATCHES: u8 = 1;
+const HEAD: u8 = 2;
+const CONSUMERS: u8 = 3;
+const PRODUCERS: u8 = 4;
+const UNNAMED_PRODUCERS: u8 = 5;
+
+/// A key of a log. It is allocated only for a long name.
+pub(crate) type LogKey = SmallVec<[u8; 128]>;
+
+/// Builds the keys of the log with this name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogKeys<'a>(pub(crate) &'a [u8]);
+
+/// What a key of a log stores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Part<'a> {
+    Batch(u64),
+    Mark(u64),
+    Head,
+    /// The name is empty for the common prefix of the producers without a name.
+    Cursor(CursorKind, &'a [u8]),
+}
+
+impl<'a> LogKeys<'a> {
+    /// Decodes a key. Returns `None` for a key that has no [`Part`].
+    pub(crate) fn parse(key: &'a [u8]) -> Option<(LogKeys<'a>, Part<'a>)> {
+        let (log, rest) = LogKeys::split(key.strip_prefix(LOG_KEYS)?)?;
+        let position = |digits| number(digits).filter(|it| i64::try_from(*it).is_ok());
+        let part = match rest {
+            [BATCHES, digits @ .., 0] => Part::Mark(position(digits)?),
+            [BATCHES, digits @ ..] => Part::Batch(position(digits)?),
+            [HEAD] => Part::Head,
+            [CONSUMERS, name @ ..] if is_log_name(name) => Part::Cursor(CursorKind::Consumer, name),
+            [PRODUCERS, name @ ..] if is_log_name(name) => Part::Cursor(CursorKind::Producer, name),
+            [UNNAMED_PRODUCERS] => Part::Cursor(CursorKind::Producer, &[]),
+            _ => return None,
+        };
+        is_log_name(log.0).then_some((log, part))
+    }
+
+    /// Splits bytes that start with a name at the zero that ends it.
+    pub(crate) fn split(bytes: &'a [u8]) -> Option<(LogKeys<'a>, &'a [u8])> {
+        let (name, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == 0)?);
+        Some((LogKeys(name), &rest[1..]))
+    }
+
+    pub(crate) fn batch(self, position: u64) -> LogKey {
+        joined(&[self.0, &[0, BATCHES], &position_digits(position)])
+    }
+
+    pub(crate) fn mark(self, position: u64) -> LogKey {
+        joined(&[self.0, &[0, BATCHES], &position_digits(position), &[0]])
+    }
+
+    /// Returns the key of the head, which is also the end of the batches and their marks.
+    pub(crate) fn head(self) -> LogKey {
+        joined(&[self.0, &[0, HEAD]])
+    }
+
+    /// Returns the key of a cursor. That of a producer without a name lacks its epoch.
+    pub(crate) fn cursor(self, kind: CursorKind, name: &[u8]) -> LogKey {
+        let tag = match kind {
+            CursorKind::Consumer => CONSUMERS,
+            CursorKind::Producer if name.is_empty() => UNNAMED_PRODUCERS,
+            CursorKind::Producer => PRODUCERS,
+        };
+        joined(&[self.0, &[0, tag], name])
+    }
+
+    /// Returns the bounds of the named cursors of one kind.
+    pub(crate) fn cursors(self, kind: CursorKind) -> [LogKey; 2] {
+        let tag = if kind == CursorKind::Consumer { CONSUMERS } else { PRODUCERS };
+        [tag, tag + 1].map(|tag| joined(&[self.0, &[0, tag]]))
+    }
+
+    /// Returns the bounds of the log's keys, without its timer and its tasks.
+    pub(crate) fn all(self) -> [LogKey; 2] {
+        [0, 1].map(|byte| joined(&[self.0, &[byte]]))
+    }
+
+    pub(crate) fn timer(self, due_ms: u64) -> LogKey {
+        joined(&[&[TIMERS], &position_digits(due_ms), self.0])
+    }
+
+    /// Returns the key of the task for the run that ends at `position`.
+    pub(crate) fn task(self, position: u64) -> LogKey {
+        joined(&[&[TASKS], self.0, &[0], &position_digits(position)])
+    }
+
+    /// Returns the bounds of the log's tasks.
+    pub(crate) fn tasks(self) -> [LogKey; 2] {
+        [0, 1].map(|byte| joined(&[&[TASKS], self.0, &[byte]]))
+    }
+}
+
+/// Decodes the key of a timer into its time and its log.
+pub(crate) fn parse_timer(key: &[u8]) -> Option<(u64, LogKeys<'_>)> {
+    let rest = key.strip_prefix(LOG_KEYS)?.strip_prefix(&[TIMERS])?;
+    let (digits, name) = rest.split_at_checked(SEQUENTIAL_DIGITS)?;
+    Some((number(digits)?, LogKeys(name))).filter(|_| is_log_name(name))
+}
+
+/// Decodes the key of a task into its log and the last position of its run.
+pub(crate) fn parse_task(key: &[u8]) -> Option<(LogKeys<'_>, u64)> {
+    let (log, digits) = LogKeys::split(key.strip_prefix(LOG_KEYS)?.strip_prefix(&[TASKS])?)?;
+    let position = number(digits).filter(|it| i64::try_from(*it).is_ok())?;
+    is_log_name(log.0).then_some((log, position))
+}
+
+/// Returns the keys of the logs whose names are in `names`, without their timers and tasks.
+pub fn log_key_range(names: &KeyRange) -> KeyRange {
+    let key = |name: &[u8]| Bytes::copy_from_slice(&first_name_key(name));
+    KeyRange { start: key(&names.start), end: Some(key(names.end.as_deref().unwrap_or(&[0xff]))) }
+}
+
+/// Returns the key that separates the logs whose names are below `bound` from the others.
+pub(crate) fn first_name_key(bound: &[u8]) -> LogKey {
+    // The timers and the tasks precede the lowest name.
+    let bound = bound.max(b" ");
+    LogKeys::split(bound).map_or_else(|| joined(&[bound]), |(log, _)| joined(&[log.0, &[1]]))
+}
+
+fn number(digits: &[u8]) -> Option<u64> {
+    record_position(b"", digits)
+}
+
+fn joined(parts: &[&[u8]]) -> LogKey {
+    let mut key = LogKey::from_slice(LOG_KEYS);
+    for part in parts {
+        key.extend_from_slice(part);
+    }
+    key
+}

@@ -1,0 +1,191 @@
+//! The inline values that describe a log.
+
+use bytes::BufMut;
+use engine::bytes_reader::Cursor as ByteReader;
+use protocol::{CURSOR_WINDOW, CursorKind, LogRetention};
+
+use super::key::{LogKeys, Part};
+
+/// A key and value of a log, as a backup contains them. A log's records have this order: each batch
+/// followed by its mark, the head, the consumers and the producers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogRecord<'a> {
+    /// The value is a [`Batch`](protocol::Batch).
+    Batch {
+        /// The position of the batch's last message.
+        position: u64,
+    },
+    /// Describes the preceding batch.
+    Mark {
+        /// The position of the batch's last message.
+        position: u64,
+        /// The time of the batch, in milliseconds since the Unix epoch.
+        time_ms: u64,
+    },
+    /// Describes the whole log.
+    Head {
+        /// The position of the last batch that was deleted, or 0.
+        deleted: u64,
+        /// The position below which all messages are trimmed, or 0.
+        floor: u64,
+        /// The retention limits.
+        retention: LogRetention,
+        /// Whether a restore of the log is unfinished.
+        is_restoring: bool,
+    },
+    /// A consumer or a named producer.
+    Cursor {
+        /// The owner of the cursor.
+        kind: CursorKind,
+        /// The cursor's name.
+        name: &'a [u8],
+        /// The consumer's position, or the number of the producer's messages.
+        progress: u64,
+    },
+}
+
+/// The record whose existence is that of its log. An append does not change it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Head {
+    /// The revision that created the log.
+    pub(crate) id: u64,
+    /// The position of the last batch that was deleted, or 0.
+    pub(crate) deleted: u64,
+    /// Messages below this position are trimmed, although the first batch may still hold some.
+    pub(crate) floor: u64,
+    pub(crate) retention: LogRetention,
+    pub(crate) is_restoring: bool,
+}
+
+/// Describes one batch. The totals of two marks give the size of all batches between them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Mark {
+    /// The position of the first message.
+    pub(crate) first: u64,
+    /// The cluster time of the append. It never falls within a log.
+    pub(crate) time_ms: u64,
+    /// The number of messages up to the end of this batch, since the log was last empty.
+    pub(crate) messages_end: u64,
+    /// The size of the batches up to the end of this one, since the log was last empty.
+    pub(crate) bytes_end: u64,
+    /// The position of the first batch in this batch's run, or 0 if the batch is large or merged.
+    pub(crate) run: u64,
+    pub(crate) messages: u32,
+    pub(crate) bytes: u32,
+}
+
+/// The state of a producer or a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Cursor {
+    /// The revision of the last open, or 0 if no client may advance the cursor.
+    pub(crate) epoch: u64,
+    /// The number of advances in this epoch.
+    pub(crate) sequence: u64,
+    pub(crate) progress: u64,
+    /// The first position that each of the last advances has appended, or 0; the newest is first.
+    pub(crate) positions: [u64; CURSOR_WINDOW],
+}
+
+impl<'a> LogRecord<'a> {
+    /// Decodes a key and its value into the log's name and the record. Returns `None` for any key
+    /// that a restore does not need.
+    pub fn decode(key: &'a [u8], value: &[u8]) -> Option<(&'a [u8], LogRecord<'a>)> {
+        let (LogKeys(log), part) = LogKeys::parse(key)?;
+        let record = match part {
+            Part::Batch(position) => LogRecord::Batch { position },
+            Part::Mark(position) => {
+                LogRecord::Mark { position, time_ms: Mark::decode(value)?.time_ms }
+            }
+            Part::Head => {
+                let Head { deleted, floor, retention, is_restoring, .. } = Head::decode(value)?;
+                LogRecord::Head { deleted, floor, retention, is_restoring }
+            }
+            Part::Cursor(kind, name) => {
+                LogRecord::Cursor { kind, name, progress: Cursor::decode(value)?.progress }
+            }
+        };
+        Some((log, record))
+    }
+}
+
+impl Head {
+    pub(crate) const BYTES: usize = 48;
+
+    pub(crate) fn encode(self) -> [u8; Head::BYTES] {
+        let Head { id, deleted, floor, retention, is_restoring } = self;
+        encode_words(&[id, deleted, floor, retention.age_ms, retention.bytes, is_restoring.into()])
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Head> {
+        let [id, deleted, floor, age_ms, bytes, flags] = decode_words(value)?;
+        let retention = LogRetention { age_ms, bytes };
+        let is_valid = flags <= 1 && i64::try_from(deleted).is_ok();
+        is_valid.then_some(Head { id, deleted, floor, retention, is_restoring: flags == 1 })
+    }
+}
+
+impl Mark {
+    pub(crate) const BYTES: usize = 48;
+
+    pub(crate) fn encode(self) -> [u8; Mark::BYTES] {
+        let sizes = u64::from(self.messages) | u64::from(self.bytes) << 32;
+        encode_words(&[
+            self.first,
+            self.time_ms,
+            self.messages_end,
+            self.bytes_end,
+            self.run,
+            sizes,
+        ])
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Mark> {
+        let [first, time_ms, messages_end, bytes_end, run, sizes] = decode_words(value)?;
+        let (messages, bytes) = (sizes & u64::from(u32::MAX), sizes >> 32);
+        let (messages, bytes) = (u32::try_from(messages).ok()?, u32::try_from(bytes).ok()?);
+        Some(Mark { first, time_ms, messages_end, bytes_end, run, messages, bytes })
+    }
+
+    /// Returns the size of the batches from the one of `first` to this one.
+    pub(crate) fn bytes_since(&self, first: &Mark) -> u64 {
+        self.bytes_end.saturating_sub(first.bytes_end).saturating_add(first.bytes.into())
+    }
+
+    /// Returns the number of messages in the batches after the one of `earlier`, up to this one.
+    pub(crate) fn messages_after(&self, earlier: &Mark) -> u64 {
+        self.messages_end.saturating_sub(earlier.messages_end)
+    }
+}
+
+impl Cursor {
+    pub(crate) const BYTES: usize = 64;
+
+    pub(crate) fn encode(self) -> [u8; Cursor::BYTES] {
+        let mut words = [self.epoch, self.sequence, self.progress, 0, 0, 0, 0, 0];
+        words[3..].copy_from_slice(&self.positions);
+        encode_words(&words)
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Cursor> {
+        let [epoch, sequence, progress, positions @ ..] = decode_words::<8>(value)?;
+        Some(Cursor { epoch, sequence, progress, positions })
+    }
+}
+
+fn encode_words<const BYTES: usize>(words: &[u64]) -> [u8; BYTES] {
+    assert_eq!(size_of_val(words), BYTES);
+    let mut bytes = [0; BYTES];
+    let mut out = &mut bytes[..];
+    for word in words {
+        out.put_u64_le(*word);
+    }
+    bytes
+}
+
+fn decode_words<const WORDS: usize>(value: &[u8]) -> Option<[u64; WORDS]> {
+    let (mut reader, mut words) = (ByteReader::new(value), [0; WORDS]);
+    for word in &mut words {
+        *word = reader.u64()?;
+    }
+    (reader.remaining() == 0).then_some(words)
+}

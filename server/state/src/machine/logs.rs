@@ -1,0 +1,135 @@
+//! Finds logs, and the trims and merges that the leader must propose for them.
+
+use bytes::Bytes;
+use engine::ValueRequest;
+use protocol::{BatchError, merge_batches};
+
+use super::State;
+use crate::command::Command;
+use crate::log_format::{
+    LOG_KEYS, LogKey, LogKeys, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
+};
+use crate::log_view::{LogView, inline};
+use crate::operation::{LogOpcode, OperationWriter};
+use crate::value::ValueRef;
+
+/// A run of small batches that waits to be merged.
+#[derive(Clone, Debug)]
+pub struct MergeTask {
+    log: Bytes,
+    /// The position of the run's last batch.
+    position: u64,
+    /// The mod revision of the task's key.
+    revision: u64,
+    /// The position and the time of each batch, with its value if that is inline.
+    batches: Vec<(u64, u64, Option<Bytes>)>,
+    /// The reads of the other values, in order.
+    pub wanted: Vec<ValueRequest>,
+}
+
+impl State {
+    /// Returns the log with this name, if it exists.
+    pub fn log(&self, name: &[u8]) -> Option<LogView<'_>> {
+        let keys = &self.store.keys;
+        keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, LogKeys(name)))
+    }
+
+    /// Iterates over the logs whose names are in `start..end`; `end: None` is unbounded.
+    pub fn logs<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> impl Iterator<Item = LogView<'a>> + use<'a> {
+        let (mut start, end) = (first_name_key(start), first_name_key(end.unwrap_or(&[0xff])));
+        std::iter::from_fn(move || {
+            let (key, _) = self.store.keys.range(&start, Some(&end)).next()?;
+            let key = key.bytes();
+            let (log, _) = LogKeys::split(key.strip_prefix(LOG_KEYS)?)?;
+            [_, start] = log.all();
+            self.log(log.0)
+        })
+    }
+
+    /// Iterates over the commands that trim the logs whose retention is due at the time `now_ms`.
+    pub fn due_log_trims(&self, now_ms: u64) -> impl Iterator<Item = Command> {
+        let [start, end] = bounds(TIMERS);
+        self.store.keys.range(&start, Some(&end)).map_while(move |(key, _)| {
+            let key = key.bytes();
+            let (due_ms, log) = parse_timer(&key)?;
+            (due_ms <= now_ms && self.log(log.0).is_some())
+                .then(|| command(LogOpcode::Expire, &log.head(), &[], [0; 3]))
+        })
+    }
+
+    /// Iterates over all runs that wait to be merged, from the first log after `name` on.
+    pub fn merge_tasks(&self, name: &[u8]) -> impl Iterator<Item = MergeTask> {
+        let ([start, end], [_, middle]) = (bounds(TASKS), LogKeys(name).tasks());
+        let keys = &self.store.keys;
+        keys.range(&middle, Some(&end)).chain(keys.range(&start, Some(&middle))).filter_map(
+            |(key, item)| {
+                let key = key.bytes();
+                let ((log, position), start) = (parse_task(&key)?, inline(item).try_into().ok()?);
+                let run = u64::from_le_bytes(start)..=position;
+                Some(MergeTask::new(&self.log(log.0)?, run, item.mod_revision))
+            },
+        )
+    }
+}
+
+impl MergeTask {
+    fn new(view: &LogView<'_>, run: std::ops::RangeInclusive<u64>, revision: u64) -> MergeTask {
+        let (mut batches, mut wanted) = (Vec::new(), Vec::new());
+        for batch in view.batches_from(*run.start()).take_while(|it| run.contains(&it.position)) {
+            wanted.extend(batch.item.value_request(view.batch_key(batch.position).as_ref()));
+            let value = match batch.item.value {
+                ValueRef::Inline(value) => Some(Bytes::copy_from_slice(value)),
+                ValueRef::At(_) => None,
+            };
+            batches.push((batch.position, batch.time_ms(), value));
+        }
+        MergeTask {
+            log: Bytes::copy_from_slice(view.name()),
+            position: *run.end(),
+            revision,
+            batches,
+            wanted,
+        }
+    }
+
+    /// Returns the log's name.
+    pub fn log(&self) -> &Bytes {
+        &self.log
+    }
+
+    /// Returns the command that merges the run, given the values of the reads that were `wanted`.
+    pub fn merge(&self, values: &[Bytes]) -> Result<Command, BatchError> {
+        let [(start, ..), _, ..] = self.batches[..] else { return Ok(self.skip()) };
+        let mut values = values.iter();
+        let batches = self.batches.iter().map(|(position, time_ms, inline)| {
+            Some((*position, *time_ms, &inline.as_ref().or_else(|| values.next())?[..]))
+        });
+        let batches: Vec<_> = batches.collect::<Option<_>>().ok_or(BatchError::Messages)?;
+        Ok(self.command(&merge_batches(&batches)?, start))
+    }
+
+    /// Returns the command that ends the task, and leaves the run as it is.
+    pub fn skip(&self) -> Command {
+        self.command(&[], 0)
+    }
+
+    fn command(&self, value: &[u8], start: u64) -> Command {
+        let key = LogKeys(&self.log).batch(self.position);
+        command(LogOpcode::Merge, &key, value, [start, self.revision, 0])
+    }
+}
+
+/// Returns the bounds of the keys in which `byte` follows [`LOG_KEYS`].
+fn bounds(byte: u8) -> [LogKey; 2] {
+    [byte, byte + 1].map(|byte| LOG_KEYS.iter().copied().chain([byte]).collect())
+}
+
+fn command(opcode: LogOpcode, key: &[u8], value: &[u8], arguments: [u64; 3]) -> Command {
+    let mut writer = OperationWriter::default();
+    writer.write_log(opcode, key, value, arguments);
+    Command::Transaction { operations: writer.finish() }
+}

@@ -1,0 +1,242 @@
+//! The operations on logs. A transaction that has any starts with them, and has no `if`.
+
+use bytes::Bytes;
+use protocol::{Batch, CursorKind, LogAction, LogWrite};
+
+use super::{LOG, Operation, OperationWriter, Operations};
+use crate::limits::VALUE_BYTES_MAX;
+use crate::log_format::{LogKeys, Part};
+
+/// An operation on a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogOperation<'a> {
+    /// What the operation does.
+    pub opcode: LogOpcode,
+    /// The key of a batch, a cursor or the head, as the opcode requires.
+    pub key: &'a [u8],
+    /// A batch, or nothing.
+    pub value: &'a [u8],
+    /// The numbers that the opcode names, followed by zeros.
+    pub arguments: [u64; 3],
+}
+
+/// What a [`LogOperation`] does; see [`LogAction`]. Entries store the discriminant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogOpcode {
+    /// Adds a batch, whose position the leader assigns. Arguments: 1 and the required last
+    /// position, or none.
+    Append = 0,
+    /// Starts a new epoch of a cursor.
+    Open = 1,
+    /// Advances a cursor. Arguments: the epoch, the sequence number and the progress.
+    Advance = 2,
+    /// Moves a consumer. Argument: the position.
+    Move = 3,
+    /// Deletes a cursor. Argument: the epoch of a producer without a name.
+    Forget = 4,
+    /// Trims the log. Argument: the lowest position that stays.
+    Trim = 5,
+    /// Sets the retention. Arguments: the age and the size.
+    Retain = 6,
+    /// Deletes the log. Argument: 1 to fail unless the log is absent or being restored.
+    Delete = 7,
+    /// Creates a log that is being restored.
+    BeginRestore = 8,
+    /// Adds a restored batch. Arguments: the log's ID and the batch's time.
+    RestoreBatch = 9,
+    /// Adds a restored cursor. Arguments: the log's ID and the progress.
+    RestoreCursor = 10,
+    /// Ends a restore. Arguments: the log's ID, its last deleted position and its floor.
+    FinishRestore = 11,
+    /// Deletes the batches that exceed the retention limits.
+    Expire = 12,
+    /// Replaces a run with one batch, or leaves it as it is if the value is empty. Arguments: the
+    /// position of the run's first batch, and the mod revision of its task.
+    Merge = 13,
+}
+
+impl LogOpcode {
+    /// All opcodes, indexed by discriminant, each with its name and its number of arguments.
+    const ALL: [(LogOpcode, &'static str, usize); 14] = [
+        (LogOpcode::Append, "log append", 2),
+        (LogOpcode::Open, "log open", 0),
+        (LogOpcode::Advance, "log advance", 3),
+        (LogOpcode::Move, "log move", 1),
+        (LogOpcode::Forget, "log forget", 1),
+        (LogOpcode::Trim, "log trim", 1),
+        (LogOpcode::Retain, "log retain", 2),
+        (LogOpcode::Delete, "log delete", 1),
+        (LogOpcode::BeginRestore, "log begin restore", 0),
+        (LogOpcode::RestoreBatch, "log restore batch", 2),
+        (LogOpcode::RestoreCursor, "log restore cursor", 2),
+        (LogOpcode::FinishRestore, "log finish restore", 3),
+        (LogOpcode::Expire, "log expire", 0),
+        (LogOpcode::Merge, "log merge", 2),
+    ];
+
+    pub(super) fn from_byte(byte: u8) -> Option<LogOpcode> {
+        LogOpcode::ALL.get(usize::from(byte)).map(|(opcode, ..)| *opcode)
+    }
+
+    /// Returns the opcode's name in a dump of the log.
+    pub fn name(self) -> &'static str {
+        LogOpcode::ALL.get(self as usize).map_or("", |(_, name, _)| name)
+    }
+
+    fn argument_count(self) -> usize {
+        LogOpcode::ALL.get(self as usize).map_or(0, |(.., count)| *count)
+    }
+}
+
+impl<'a> LogOperation<'a> {
+    /// Returns the log's name.
+    ///
+    /// Requires: the operation is valid.
+    pub fn name(&self) -> &'a [u8] {
+        self.target().0.0
+    }
+
+    /// Returns the log, and what the key stores.
+    ///
+    /// Requires: the operation is valid.
+    pub(crate) fn target(&self) -> (LogKeys<'a>, Part<'a>) {
+        LogKeys::parse(self.key).expect("the operation is valid")
+    }
+
+    /// Returns the number of messages in the batch.
+    pub(crate) fn messages(&self) -> u64 {
+        Batch::open(self.value).map_or(0, |batch| batch.summary().count)
+    }
+
+    /// Returns the highest position that the operation stores in the log, or 0.
+    pub(crate) fn highest_position(&self) -> u64 {
+        match (self.opcode, self.target().1, self.arguments) {
+            (LogOpcode::Append | LogOpcode::RestoreBatch, Part::Batch(position), _)
+            | (LogOpcode::FinishRestore, _, [_, position, _]) => position,
+            _ => 0,
+        }
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let Some((_, part)) = LogKeys::parse(self.key) else { return false };
+        let spans = || Batch::open(self.value).ok().map(|batch| batch.summary().spans);
+        let (is_batch, is_empty) = (matches!(part, Part::Batch(_)), self.value.is_empty());
+        let is_complete = match self.opcode {
+            LogOpcode::Append => is_batch && spans() == Some(1),
+            LogOpcode::RestoreBatch => is_batch && spans().is_some(),
+            LogOpcode::Merge => is_batch && (is_empty || spans().is_some()),
+            LogOpcode::Open | LogOpcode::Advance | LogOpcode::Forget => {
+                is_empty && matches!(part, Part::Cursor(..))
+            }
+            LogOpcode::Move => is_empty && matches!(part, Part::Cursor(CursorKind::Consumer, _)),
+            LogOpcode::RestoreCursor => is_empty && matches!(part, Part::Cursor(_, [_, ..])),
+            LogOpcode::Trim
+            | LogOpcode::Retain
+            | LogOpcode::Delete
+            | LogOpcode::BeginRestore
+            | LogOpcode::FinishRestore
+            | LogOpcode::Expire => is_empty && part == Part::Head,
+        };
+        let mut unused = self.arguments.iter().skip(self.opcode.argument_count());
+        is_complete && self.value.len() <= VALUE_BYTES_MAX && unused.all(|it| *it == 0)
+    }
+}
+
+impl<'a> Operations<'a> {
+    /// Returns whether the transaction has operations on logs.
+    #[inline]
+    pub(crate) fn is_log_write(self) -> bool {
+        self.headers().next().is_some_and(|(header, _)| header.kind == LOG)
+    }
+
+    /// Iterates over the operations on logs.
+    pub(crate) fn log_operations(self) -> impl Iterator<Item = LogOperation<'a>> + use<'a> {
+        self.headers().take_while(|(header, _)| header.kind == LOG).map_while(|(_, rest)| {
+            let Operation::Log(operation) = rest.split_first()?.0.operation else { return None };
+            Some(operation)
+        })
+    }
+
+    /// Returns whether the operations on logs precede all others, and there is no `if` beside them.
+    pub(super) fn has_logs_in_place(self) -> bool {
+        let mut kinds = self.headers().map(|(header, _)| header.kind).skip_while(|it| *it == LOG);
+        let is_log_write = self.is_log_write();
+        !kinds.any(|kind| kind == LOG || is_log_write && matches!(kind, super::IF | super::APPEND))
+    }
+}
+
+impl OperationWriter {
+    pub(crate) fn write_log(
+        &mut self,
+        opcode: LogOpcode,
+        key: &[u8],
+        value: &[u8],
+        arguments: [u64; 3],
+    ) {
+        self.write(&Operation::Log(LogOperation { opcode, key, value, arguments }));
+    }
+
+    fn write_log_action(&mut self, log: LogKeys<'_>, action: &LogAction) {
+        let mut write = |opcode, key: &[u8], arguments| {
+            self.write_log(opcode, key, action.batch().map_or(&[], |batch| batch), arguments);
+        };
+        match *action {
+            LogAction::Append { last, .. } => {
+                write(
+                    LogOpcode::Append,
+                    &log.batch(0),
+                    [last.is_some().into(), last.unwrap_or(0), 0],
+                );
+            }
+            LogAction::Open { kind, ref name } => {
+                write(LogOpcode::Open, &log.cursor(kind, name), [0; 3]);
+            }
+            LogAction::Advance { kind, ref name, epoch, sequence, progress } => {
+                write(LogOpcode::Advance, &log.cursor(kind, name), [epoch, sequence, progress]);
+            }
+            LogAction::Move { ref name, position } => {
+                write(LogOpcode::Move, &log.cursor(CursorKind::Consumer, name), [position, 0, 0]);
+            }
+            LogAction::Forget { kind, ref name, epoch } => {
+                write(LogOpcode::Forget, &log.cursor(kind, name), [epoch, 0, 0]);
+            }
+            LogAction::Trim { before } => write(LogOpcode::Trim, &log.head(), [before, 0, 0]),
+            LogAction::Retain(retention) => {
+                write(LogOpcode::Retain, &log.head(), [retention.age_ms, retention.bytes, 0]);
+                write(LogOpcode::Expire, &log.head(), [0; 3]);
+            }
+            LogAction::Delete => write(LogOpcode::Delete, &log.head(), [0; 3]),
+            LogAction::BeginRestore { replace } => {
+                write(LogOpcode::Delete, &log.head(), [(!replace).into(), 0, 0]);
+                write(LogOpcode::BeginRestore, &log.head(), [0; 3]);
+            }
+            LogAction::RestoreBatch { id, position, time_ms, .. } => {
+                write(LogOpcode::RestoreBatch, &log.batch(position), [id, time_ms, 0]);
+            }
+            LogAction::RestoreCursor { id, kind, ref name, progress } => {
+                write(LogOpcode::RestoreCursor, &log.cursor(kind, name), [id, progress, 0]);
+            }
+            LogAction::FinishRestore { id, deleted, floor } => {
+                write(LogOpcode::FinishRestore, &log.head(), [id, deleted, floor]);
+            }
+            _ => unreachable!("the protocol crate of this release has no other action"),
+        }
+    }
+
+    /// Appends the operations of a write of logs, with position 0 in every appended batch.
+    ///
+    /// Requires: the request and its batches are valid, and an appended batch has one span.
+    pub fn write_log_request(&mut self, request: &LogWrite) {
+        for operation in &request.log_operations {
+            self.write_log_action(LogKeys(&operation.log), &operation.action);
+        }
+        self.write_request(&request.operations);
+    }
+}
+
+/// Encodes the operations of a [`LogWrite`]; see [`OperationWriter::write_log_request`].
+pub fn encode_log_write(request: &LogWrite) -> Bytes {
+    let mut writer = OperationWriter::default();
+    writer.write_log_request(request);
+    writer.finish()
+}

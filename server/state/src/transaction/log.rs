@@ -1,0 +1,432 @@
+//! Executes the operations on logs.
+//!
+//! Invariants:
+//! - The root exists exactly while a log does, and every other key of a log only while its head does.
+//! - The batches of a log ascend without overlapping, and each is followed by its mark.
+//! - A log has a timer exactly if it is [due](LogView::due_ms) at some time.
+//! - An operation that deletes many keys does so last, and may pause. When it is executed again, it
+//!   changes nothing before that delete.
+//!
+//! Consecutive small batches form a *run*. The append that does not fit into a run leaves a task for
+//! it, and the leader then merges the run into one batch. The limits below are part of the format.
+
+use protocol::{
+    Batch, CURSOR_WINDOW, CursorKind, Expiry, LOG_CONSUMERS_MAX, LogRetention, position_digits,
+};
+
+use engine::bytes_reader::length_u32;
+use engine::tree::Hint;
+use mutant::Mutant;
+
+use super::Execution;
+use crate::budget::Progress;
+use crate::counters::copied_position_limit;
+use crate::item::NewValue;
+use crate::keys::{DeleteSet, Keys};
+use crate::log_format::{Cursor, Head, LOG_KEYS, LogKey, LogKeys, Mark, Part};
+use crate::log_view::{BatchRef, LogView, inline};
+use crate::operation::{LocatedOperation, LogOpcode, LogOperation, Operations};
+use crate::outcome::AbortReason;
+use crate::rbac::{RESERVED_KEYS, Record};
+
+/// A batch of this size or more is never merged: its keys take 1% as much memory as it takes disk.
+const LARGE_BATCH_BYTES: u32 = 32 << 10;
+const RUN_BATCHES_MAX: u64 = 512;
+const RUN_BYTES_MAX: u64 = 256 << 10;
+/// A run spans at most this fraction (1/N) of a retention limit, because retention deletes whole
+/// batches.
+const RUN_RETENTION_DIVISOR: u64 = 8;
+/// While a log has this many tasks, an append that would add another must wait.
+const TASKS_MAX: u64 = 64;
+/// How long the cursor of a producer without a name outlives its last use.
+const UNNAMED_TTL_MS: u64 = 3_600_000;
+
+type Executed<T = ()> = Result<T, AbortReason>;
+
+/// If a transaction repeats an advance that has been applied, returns the first position that it
+/// appended then, or 0.
+pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Option<u64> {
+    let advance =
+        operations.log_operations().next().filter(|it| it.opcode == LogOpcode::Advance)?;
+    let [epoch, sequence, _] = advance.arguments;
+    let cursor = read_cursor(keys, &cursor_key(&advance, epoch)).filter(|it| it.epoch == epoch)?;
+    let age = usize::try_from(cursor.sequence.checked_sub(sequence)?.checked_sub(1)?).ok()?;
+    cursor.positions.get(age).copied().filter(|_| !mutant::is(Mutant::LogBatchRepeated))
+}
+
+/// Returns at least the number of keys that an operation deletes, unless that number is small.
+pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>) -> u64 {
+    let (log, [first, ..]) = (operation.target().0, operation.arguments);
+    let [start, end] = log.all();
+    match operation.opcode {
+        LogOpcode::Trim => keys.count(&start, Some(&log.batch(first))),
+        LogOpcode::Delete | LogOpcode::Expire => keys.count(&start, Some(&end)),
+        LogOpcode::Append
+        | LogOpcode::Open
+        | LogOpcode::Advance
+        | LogOpcode::Move
+        | LogOpcode::Forget
+        | LogOpcode::Retain
+        | LogOpcode::BeginRestore
+        | LogOpcode::RestoreBatch
+        | LogOpcode::RestoreCursor
+        | LogOpcode::FinishRestore
+        | LogOpcode::Merge => 0,
+    }
+}
+
+impl Execution<'_, '_> {
+    pub(super) fn execute_log(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        operation: &LogOperation<'_>,
+    ) -> Executed<Progress> {
+        let (log, [first, second, third]) = (operation.target().0, operation.arguments);
+        if operation.opcode == LogOpcode::Delete {
+            return self.delete_log(placed, log, first != 0);
+        }
+        let due_ms = self.view(log).and_then(|view| view.due_ms());
+        match operation.opcode {
+            LogOpcode::Append => self.append(placed, operation)?,
+            LogOpcode::Open => self.open_cursor(operation)?,
+            LogOpcode::Advance => self.advance_cursor(operation)?,
+            LogOpcode::Move => self.move_consumer(operation)?,
+            LogOpcode::Forget => {
+                if self.view(log).is_some() {
+                    self.edit.delete(&cursor_key(operation, first));
+                }
+            }
+            LogOpcode::Trim => self.trim(log, first)?,
+            LogOpcode::Retain => {
+                let retention = LogRetention { age_ms: first, bytes: second };
+                let head = Head { retention, ..self.create_log(log)? };
+                self.put_inline(&log.head(), &head.encode());
+            }
+            LogOpcode::Delete => unreachable!("a delete is executed above"),
+            LogOpcode::BeginRestore => {
+                let head = Head { is_restoring: true, ..self.create_log(log)? };
+                self.put_inline(&log.head(), &head.encode());
+            }
+            LogOpcode::RestoreBatch => {
+                self.check_restore(operation)?;
+                self.add_batch(placed, operation, second)?;
+            }
+            LogOpcode::RestoreCursor => {
+                self.check_restore(operation)?;
+                self.put_cursor(operation, Cursor { progress: second, ..Cursor::default() })?;
+            }
+            LogOpcode::FinishRestore => self.finish_restore(operation, second, third)?,
+            LogOpcode::Expire => self.expire_log(log),
+            LogOpcode::Merge => self.merge(placed, operation),
+        }
+        let Some(view) = self.view(log) else { return Ok(Progress::Whole) };
+        let deleted = view.deleted();
+        self.move_timer(log, due_ms, view.due_ms());
+        if !matches!(operation.opcode, LogOpcode::Trim | LogOpcode::Expire) {
+            return Ok(Progress::Whole);
+        }
+        Ok(self.delete_unlimited(placed, &log.batch(0), Some(&log.batch(deleted + 1))))
+    }
+
+    fn view(&self, log: LogKeys<'_>) -> Option<LogView<'_>> {
+        let keys = self.edit.keys();
+        keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, log))
+    }
+
+    /// Returns the head of a log that is available, and creates the log if it does not exist.
+    fn create_log(&mut self, log: LogKeys<'_>) -> Executed<Head> {
+        if let Some(view) = self.view(log) {
+            return if view.is_restoring() {
+                Err(AbortReason::LogRestoring)
+            } else {
+                Ok(view.head)
+            };
+        }
+        if self.edit.keys().item(LOG_KEYS).is_none() {
+            // Ranges end before the logs, which would hide an application's keys from there on.
+            let (keys, end) = (self.edit.keys(), self.edit.store().records_end());
+            if keys.range(LOG_KEYS, end).any(|(key, _)| Record::of(&key.bytes()).is_none()) {
+                return Err(AbortReason::LogRangeInUse);
+            }
+            self.put_inline(LOG_KEYS, &[]);
+        }
+        let head = Head { id: self.edit.revision(), ..Head::default() };
+        self.put_inline(&log.head(), &head.encode());
+        Ok(head)
+    }
+
+    fn delete_log(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        log: LogKeys<'_>,
+        keeps_available: bool,
+    ) -> Executed<Progress> {
+        if self.edit.keys().item(LOG_KEYS).is_none() {
+            return Ok(Progress::Whole);
+        }
+        if let Some(view) = self.view(log) {
+            if keeps_available && !view.is_restoring() {
+                return Err(AbortReason::LogExists);
+            }
+            self.move_timer(log, view.due_ms(), None);
+            self.edit.delete(&log.head());
+        }
+        for [start, end] in [log.tasks(), log.all()] {
+            if self.delete_unlimited(placed, &start, Some(&end)) == Progress::Part {
+                return Ok(Progress::Part);
+            }
+        }
+        if self.edit.keys().count(LOG_KEYS, Some(RESERVED_KEYS)) == 1 {
+            self.edit.delete(LOG_KEYS);
+        }
+        Ok(Progress::Whole)
+    }
+
+    fn append(&mut self, placed: &LocatedOperation<'_>, operation: &LogOperation<'_>) -> Executed {
+        let (log, [has_last, last, _]) = (operation.target().0, operation.arguments);
+        self.create_log(log)?;
+        if has_last != 0 && self.view(log).map(|view| view.last()) != Some(last) {
+            return Err(AbortReason::LogChanged);
+        }
+        let first = self.add_batch(placed, operation, self.edit.ms())?;
+        self.first_position.get_or_insert(first);
+        Ok(())
+    }
+
+    /// Stores a batch and its mark at the end of a log that exists. Returns its first position.
+    fn add_batch(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        operation: &LogOperation<'_>,
+        time_ms: u64,
+    ) -> Executed<u64> {
+        let (log, position) = (operation.target().0, operation.highest_position());
+        let view = self.view(log).expect("the caller has found the log");
+        let summary = Batch::open(operation.value).expect("the operation is valid").summary();
+        let last = view.last_batch();
+        let first = position.saturating_sub(summary.extent);
+        if first <= last.map_or(view.deleted(), |batch| batch.position) {
+            // The leader may have assigned an append's position before a restore raised the counter.
+            let is_restored = view.is_restoring();
+            return Err(if is_restored { AbortReason::BadPosition } else { AbortReason::LogBusy });
+        }
+        let before = last.map(|batch| batch.mark).unwrap_or_default();
+        let bytes = length_u32(operation.value.len());
+        let mut mark = Mark {
+            first,
+            time_ms: time_ms.max(before.time_ms),
+            messages_end: before.messages_end.saturating_add(summary.count),
+            bytes_end: before.bytes_end.saturating_add(bytes.into()),
+            run: if bytes < LARGE_BATCH_BYTES { position } else { 0 },
+            messages: u32::try_from(summary.count).expect("a message takes at least one byte"),
+            bytes,
+        };
+        let run = Some(before.run).filter(|run| *run != 0).and_then(|run| view.batch_from(run));
+        if let Some((start, last)) = run.zip(last) {
+            let (batches, start_position) =
+                (view.count_batches_from(start.position), start.position);
+            if mark.run != 0 && batches < RUN_BATCHES_MAX && fits_run(&view, &start, &mark) {
+                mark.run = start_position;
+            } else if batches > 1 {
+                let [tasks, end] = log.tasks();
+                if !view.is_restoring() && self.edit.keys().count(&tasks, Some(&end)) >= TASKS_MAX {
+                    return Err(AbortReason::LogBusy);
+                }
+                self.put_inline(&log.task(last.position), &start_position.to_le_bytes());
+            }
+        }
+        self.edit.put(operation.key, Hint::NONE, self.new_value(placed, operation.value));
+        self.put_inline(&log.mark(position), &mark.encode());
+        Ok(first)
+    }
+
+    /// Replaces a run with its merged batch. If a trim has shortened the run since the leader read
+    /// it, the task stays, and the leader reads the rest again.
+    fn merge(&mut self, placed: &LocatedOperation<'_>, operation: &LogOperation<'_>) {
+        let (log, Part::Batch(position)) = operation.target() else { return };
+        let ([start, revision, _], task) = (operation.arguments, log.task(position));
+        if self.edit.keys().item(&task).is_none_or(|item| item.mod_revision != revision) {
+            return;
+        }
+        if !operation.value.is_empty() {
+            let Some(view) = self.view(log) else { return };
+            let mark = |at| view.batch_from(at).filter(|it| it.position == at).map(|it| it.mark);
+            let Some((first, last)) = mark(start).zip(mark(position)) else { return };
+            let total = |total: u64| u32::try_from(total).unwrap_or(u32::MAX);
+            let merged = Mark {
+                first: first.first,
+                run: 0,
+                messages: total(last.messages_after(&first) + u64::from(first.messages)),
+                bytes: total(last.bytes_since(&first)),
+                ..last
+            };
+            let start = log.batch(start);
+            self.visited.0 +=
+                self.edit.delete_first(DeleteSet::Range(&start, Some(operation.key)), u64::MAX);
+            self.edit.put(operation.key, Hint::NONE, self.new_value(placed, operation.value));
+            self.put_inline(&log.mark(position), &merged.encode());
+        }
+        self.edit.delete(&task);
+    }
+
+    /// Raises the floor, and marks the batches below it as deleted.
+    fn trim(&mut self, log: LogKeys<'_>, before: u64) -> Executed {
+        let Some(view) = self.view(log) else { return Ok(()) };
+        if view.is_restoring() {
+            return Err(AbortReason::LogRestoring);
+        }
+        let floor = before.min(view.last() + 1);
+        if floor > view.beginning() {
+            let deleted = view.batch_below(floor).map_or(view.deleted(), |batch| batch.position);
+            let head = Head { deleted, floor, ..view.head };
+            self.put_inline(&log.head(), &head.encode());
+        }
+        Ok(())
+    }
+
+    /// Marks the batches that exceed the retention limits as deleted.
+    fn expire_log(&mut self, log: LogKeys<'_>) {
+        let Some(view) = self.view(log) else { return };
+        if let Some(batch) = view.batch_below(view.retained_from(self.edit.ms())) {
+            let head = Head { deleted: batch.position, ..view.head };
+            self.put_inline(&log.head(), &head.encode());
+        }
+    }
+
+    fn move_timer(&mut self, log: LogKeys<'_>, before_ms: Option<u64>, after_ms: Option<u64>) {
+        if before_ms == after_ms {
+            return;
+        }
+        if let Some(due_ms) = before_ms {
+            self.edit.delete(&log.timer(due_ms));
+        }
+        if let Some(due_ms) = after_ms {
+            self.put_inline(&log.timer(due_ms), &[]);
+        }
+    }
+
+    fn open_cursor(&mut self, operation: &LogOperation<'_>) -> Executed {
+        let ((log, part), epoch) = (operation.target(), self.edit.revision());
+        self.create_log(log)?;
+        let stored = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
+        let progress = match (stored, part, self.view(log)) {
+            (Some(cursor), ..) => cursor.progress,
+            (None, Part::Cursor(CursorKind::Consumer, _), Some(view)) => view.beginning(),
+            (None, ..) => 0,
+        };
+        *self.first_position = Some(progress);
+        self.put_cursor(operation, Cursor { epoch, progress, ..Cursor::default() })
+    }
+
+    /// Requires: the advance is not [repeated](repeated_advance).
+    fn advance_cursor(&mut self, operation: &LogOperation<'_>) -> Executed {
+        let [epoch, sequence, progress] = operation.arguments;
+        let is_current =
+            |it: &Cursor| it.epoch != 0 && it.epoch == epoch || mutant::is(Mutant::LogEpochIgnored);
+        let cursor = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
+        let mut cursor = cursor.filter(is_current).ok_or(AbortReason::Fenced)?;
+        match sequence.checked_sub(cursor.sequence) {
+            Some(0) => {}
+            Some(ahead) if ahead < CURSOR_WINDOW as u64 => return Err(AbortReason::OutOfOrder),
+            None if mutant::is(Mutant::LogBatchRepeated) => return Ok(()),
+            Some(_) | None => return Err(AbortReason::Fenced),
+        }
+        let mut operations = self.transaction.operations.log_operations();
+        let append = operations.find(|it| it.opcode == LogOpcode::Append);
+        cursor.positions.rotate_right(1);
+        cursor.positions[0] =
+            append.map_or(0, |it| (it.highest_position() + 1).saturating_sub(it.messages()));
+        self.put_cursor(
+            operation,
+            Cursor { sequence: sequence.saturating_add(1), progress, ..cursor },
+        )
+    }
+
+    fn move_consumer(&mut self, operation: &LogOperation<'_>) -> Executed {
+        let (log, [position, ..]) = (operation.target().0, operation.arguments);
+        self.create_log(log)?;
+        let view = self.view(log).expect("the log has just been found or created");
+        let progress = position.min(view.last() + 1).max(view.beginning());
+        self.put_cursor(operation, Cursor { progress, ..Cursor::default() })
+    }
+
+    fn put_cursor(&mut self, operation: &LogOperation<'_>, cursor: Cursor) -> Executed {
+        let ((log, part), key) = (operation.target(), cursor_key(operation, cursor.epoch));
+        if let Part::Cursor(kind @ CursorKind::Consumer, _) = part
+            && self.edit.keys().item(&key).is_none()
+            && self.view(log).is_some_and(|view| view.count_cursors(kind) >= LOG_CONSUMERS_MAX)
+        {
+            return Err(AbortReason::TooManyConsumers);
+        }
+        let expires = Expiry::Time(self.edit.ms().saturating_add(UNNAMED_TTL_MS));
+        let end = if key.len() > operation.key.len() { expires } else { Expiry::Never };
+        self.put_expiring(&key, &cursor.encode(), end);
+        Ok(())
+    }
+
+    /// Fails unless the operation belongs to the log's unfinished restore, and may raise the counter
+    /// of positions as far as it does.
+    fn check_restore(&self, operation: &LogOperation<'_>) -> Executed {
+        let (log, [id, ..]) = (operation.target().0, operation.arguments);
+        if !self.view(log).is_some_and(|view| view.is_restoring() && view.id() == id) {
+            return Err(AbortReason::Fenced);
+        }
+        let (position, counter) = (operation.highest_position(), self.transaction.locks.grants);
+        let is_allowed = position <= counter.max(self.edit.revision())
+            || position < copied_position_limit(self.edit.ms());
+        if is_allowed { Ok(()) } else { Err(AbortReason::BadPosition) }
+    }
+
+    fn finish_restore(
+        &mut self,
+        operation: &LogOperation<'_>,
+        deleted: u64,
+        floor: u64,
+    ) -> Executed {
+        self.check_restore(operation)?;
+        let log = operation.target().0;
+        let view = self.view(log).expect("the log is being restored");
+        let is_in_order = match view.batch_from(0) {
+            Some(first) => deleted < first.mark.first && floor <= first.position,
+            None => floor <= deleted + 1,
+        };
+        if !is_in_order {
+            return Err(AbortReason::BadPosition);
+        }
+        let head = Head { deleted, floor, is_restoring: false, ..view.head };
+        self.put_inline(&log.head(), &head.encode());
+        Ok(())
+    }
+
+    fn put_inline(&mut self, key: &[u8], value: &[u8]) {
+        self.put_expiring(key, value, Expiry::Never);
+    }
+
+    /// Puts a value that is not in the entry. It is inline, so its location is never read.
+    fn put_expiring(&mut self, key: &[u8], value: &[u8], end: Expiry) {
+        let value = self.transaction.source.new_value(0, value, engine::crc(value));
+        self.edit.put(key, Hint::NONE, NewValue { end: Some(end), ..value });
+    }
+}
+
+/// Returns whether the run that begins with `start` has room for the batch of `mark`.
+fn fits_run(view: &LogView<'_>, start: &BatchRef<'_>, mark: &Mark) -> bool {
+    let LogRetention { age_ms, bytes } = view.head.retention;
+    let share = |limit| if limit == 0 { u64::MAX } else { limit / RUN_RETENTION_DIVISOR };
+    mark.bytes_since(&start.mark) <= RUN_BYTES_MAX.min(share(bytes))
+        && mark.time_ms.saturating_sub(start.mark.time_ms) <= share(age_ms)
+}
+
+/// Returns the key of the cursor that an operation names. That of a producer without a name ends
+/// with its `epoch`.
+fn cursor_key(operation: &LogOperation<'_>, epoch: u64) -> LogKey {
+    let mut key = LogKey::from_slice(operation.key);
+    if let (_, Part::Cursor(_, [])) = operation.target() {
+        key.extend_from_slice(&position_digits(epoch));
+    }
+    key
+}
+
+fn read_cursor(keys: &Keys, key: &[u8]) -> Option<Cursor> {
+    Cursor::decode(inline(keys.item(key)?))
+}
