@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use protocol::{ConsumerStatus, KeyRange, LogStatus};
 use serde_json::{Value, json};
+use state::log_name_id;
 use support::units::format_bytes;
 
 use super::retention::{limit_texts, retention_json};
@@ -15,7 +16,8 @@ use crate::table::Table;
 const LONG_ABOUT: &str = "\
 Lists each log with its first retained position, its last position, the number and size of its \
 messages, and its retention limits. A second table has each consumer's position and lag, which is \
-the number of retained messages that it has not read.
+the number of retained messages that it has not read. The JSON output also has the ID that stands \
+for each name in the metrics of a cluster with authentication.
 
 Listing requires the permission to read all selected names.";
 
@@ -83,9 +85,9 @@ fn consumer_rows(log: &LogStatus) -> impl Iterator<Item = Vec<String>> {
 
 /// Names are always UTF-8, so they need no `_hex` form.
 fn log_json(log: &LogStatus) -> Value {
-    let consumer = |ConsumerStatus { name, position, lag }: &ConsumerStatus| json!({ "name": String::from_utf8_lossy(name), "position": position, "lag": lag });
     json!({
         "name": String::from_utf8_lossy(&log.name),
+        "id": log_name_id(&log.name),
         "first": log.first,
         "last": log.last,
         "messages": log.messages,
@@ -93,6 +95,15 @@ fn log_json(log: &LogStatus) -> Value {
         "retention": retention_json(log.retention),
         "restoring": log.is_restoring,
         "producers": log.producers,
-        "consumers": log.consumers.iter().map(consumer).collect::<Value>(),
+        "consumers": log.consumers.iter().map(consumer_json).collect::<Value>(),
+    })
+}
+
+fn consumer_json(consumer: &ConsumerStatus) -> Value {
+    json!({
+        "name": String::from_utf8_lossy(&consumer.name),
+        "id": log_name_id(&consumer.name),
+        "position": consumer.position,
+        "lag": consumer.lag,
     })
 }

@@ -10,7 +10,7 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         name: "holdfast_log_bytes",
         kind: Kind::Gauge,
         labels: &["log"],
-        help: "Size of each log. With authentication, a label is the ID in `holdfast log list`, and not the name",
+        help: "Size of each log. With authentication, a label is the ID in `holdfast log list -o json`, and not the name",
         read: |snapshot| {
             let sample =
                 |log: &LogStatus| Sample::labelled([&label(snapshot, &log.name)], log.bytes);
