@@ -1,11 +1,8 @@
 //! The flags that select a point in an archive: `--at`, `--clock` and `--revision`.
 
 use ctl::connect::revision_arg;
+use ctl::date::parse_time;
 use support::clock::Clock;
-
-use self::time_text::parse_time;
-
-mod time_text;
 
 /// The state that the user has asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
