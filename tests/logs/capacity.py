@@ -42,7 +42,7 @@ def billion(setup: Setup) -> Iterator[Figure]:
                 with_log = note_median(f"restart after {name}, with the log", (pair[0] for pair in times), "ms")
                 with_keys = note_median(f"restart after {name}, with keys", (pair[1] for pair in times), "ms")
                 yield Figure(f"restart after {name}, with the log ÷ with keys", with_log / with_keys, maximum=2)
-        stored = [log["messages"] for log in log_node.cli("log", "list")]
+        stored = [log["messages"] for log in log_node.cli("log", "list")["logs"]]
         require(stored == [messages], f"after the restarts, the node has {stored} of {messages} messages")
 
 

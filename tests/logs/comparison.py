@@ -86,7 +86,7 @@ class Rounds:
     def go(self) -> None:
         with self.setup.cluster(3).running() as cluster:
             self._throughput("appends, Go", cluster.processes.values(), partial(self._produce_with_go, cluster))
-            stored = [log["messages"] for log in cluster.cli("log", "list")]
+            stored = [log["messages"] for log in cluster.cli("log", "list")["logs"]]
             # One more message precedes the measurement.
             require(stored == [self.messages + 1], f"the Go producer stored {stored} of {self.messages + 1} messages")
 
