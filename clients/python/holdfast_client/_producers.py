@@ -276,7 +276,7 @@ class ProducerState:
 
 def _write(core: Core, log: bytes, action: LogAction, timeout: Optional[float]) -> Flow[LogWritten]:
     write = LogWrite(NO_SESSION, (), [LogOperation(log, action)])
-    return core.call(lambda: write, core.until(timeout), LogWritten)
+    return (yield from core.call(lambda: write, core.until(timeout), LogWritten))
 
 
 def _size_of(requirement: Require) -> int:
