@@ -63,7 +63,7 @@ pub struct LogWrite {
     pub origin: Origin,
     /// Requirements and changes of keys. They have no `if`, read or sequential put.
     pub operations: Vec<Operation>,
-    /// The changes of logs, at least one. They run in order, after `operations`.
+    /// The changes of logs, at least one. They run in order, before `operations`.
     pub log_operations: Vec<LogOperation>,
 }
 

@@ -24,6 +24,7 @@ mod forwarding;
 mod late_writes;
 mod limits;
 mod locks;
+mod log_client;
 mod logs;
 mod member_changes;
 mod membership;

@@ -357,7 +357,9 @@ impl Sender {
                     batch.outcome.set(Ok(first));
                     has_reopened = false;
                 }
-                Err(error) if !has_reopened && self.has_expired(&error) => {
+                Err(error)
+                    if !has_reopened && self.cursor.name.is_empty() && is_cursor_lost(&error) =>
+                {
                     self.reopen().await?;
                     has_reopened = true;
                 }
@@ -400,13 +402,6 @@ impl Sender {
         self.in_flight.push_back((batch, Started::new(&self.client, LogRequest::Write(write))));
     }
 
-    /// Returns whether the oldest batch's error means that an unnamed cursor no longer exists, and
-    /// that no batch in flight is stored.
-    fn has_expired(&self, error: &Error) -> bool {
-        self.cursor.name.is_empty()
-            && (error.code(), error.certainty()) == (ErrorCode::Fenced, Certainty::NotDone)
-    }
-
     /// Opens a new unnamed cursor, and sends the batches in flight again.
     async fn reopen(&mut self) -> Result<()> {
         let open = Cursor::open(&self.client, &self.log, CursorKind::Producer, Bytes::new());
@@ -431,9 +426,29 @@ impl Sender {
     }
 }
 
+/// Returns whether the oldest batch's error means that an unnamed cursor no longer exists, and that
+/// no batch in flight is stored.
+fn is_cursor_lost(error: &Error) -> bool {
+    (error.code(), error.certainty()) == (ErrorCode::Fenced, Certainty::NotDone)
+}
+
 impl Drop for Sender {
     fn drop(&mut self) {
         self.fail(&closed());
         self.channel.end.set(Ok(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_that_may_be_stored_is_not_sent_with_a_new_cursor() {
+        let fenced = protocol::Error::not_done(ErrorCode::Fenced, "fenced");
+        assert!(is_cursor_lost(&fenced.clone().into()));
+        assert!(!is_cursor_lost(
+            &protocol::Error { certainty: Certainty::Unknown, ..fenced }.into()
+        ));
     }
 }

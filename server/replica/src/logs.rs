@@ -35,8 +35,9 @@ pub(crate) struct LogUpkeep {
     ready: Vec<Command>,
     /// The term and an entry at or after the last command that was proposed.
     proposed: Option<(Term, LogIndex)>,
-    /// The next round begins after this log, so that a busy log cannot delay the others.
+    /// The next round begins after this log and this timer, so that busy logs cannot delay the others.
     last_merged: Bytes,
+    last_timer: Bytes,
 }
 
 impl LogUpkeep {
@@ -49,6 +50,7 @@ impl LogUpkeep {
             ready: Vec::new(),
             proposed: None,
             last_merged: Bytes::new(),
+            last_timer: Bytes::new(),
         }
     }
 
@@ -78,8 +80,12 @@ impl LogUpkeep {
                 values.read(cx.engine, Purpose::Merge(self.reads), wanted);
             }
         }
-        let trims = state.due_log_trims(timestamp_ms.max(state.time_ms()));
-        self.ready.drain(..).chain(trims.take(ROUND_TRIMS_MAX)).collect()
+        let (now_ms, after) = (timestamp_ms.max(state.time_ms()), self.last_timer.clone());
+        for (timer, trim) in state.due_log_trims(now_ms, &after).take(ROUND_TRIMS_MAX) {
+            self.last_timer = timer;
+            self.ready.push(trim);
+        }
+        std::mem::take(&mut self.ready)
     }
 
     /// Records that the commands of a round are in the log, or have been rejected.

@@ -38,6 +38,7 @@ mod kv;
 mod lease_page;
 mod locks;
 mod log;
+mod log_page;
 mod packed;
 mod page;
 mod range;

@@ -92,7 +92,8 @@ impl<'a> Authorizer<'a> {
             }
         };
         let is_log = |target: Target<'_>| {
-            let is_protected = if table.has_logs() {
+            // The write that creates the first log runs its operations on keys afterwards.
+            let is_protected = if table.has_logs() || decoded.operations().is_log_write() {
                 target.reaches_logs()
             } else {
                 target == Target::Key(LOG_KEYS)

@@ -200,7 +200,7 @@ impl<'a> LogView<'a> {
         let position = position.max(self.beginning());
         let ends = self.batch_from(position).zip(self.last_batch());
         ends.map_or(0, |(first, last)| {
-            first.count_from(position) + last.mark.messages_after(&first.mark)
+            first.count_from(position).saturating_add(last.mark.messages_after(&first.mark))
         })
     }
 

@@ -18,10 +18,12 @@ use engine::bytes_reader::{Cursor, length_u32};
 
 mod append;
 mod log;
+mod log_writer;
 mod writer;
 
 pub(crate) use append::{joined, position_of, prefix_of};
-pub use log::{LogOpcode, LogOperation, encode_log_write};
+pub use log::{LogOpcode, LogOperation};
+pub use log_writer::encode_log_write;
 pub use writer::{OperationWriter, encode_appends, encode_operations};
 
 /// The maximum nesting depth of the `if` operations in a transaction.

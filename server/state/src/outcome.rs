@@ -273,11 +273,15 @@ pub enum AbortReason {
     LogRangeInUse = 20,
     /// A restored position is out of order, or ahead of the clock.
     BadPosition = 21,
+    /// A trim names a position that the cluster has not reached.
+    FuturePosition = 22,
+    /// The log was deleted or restored after its producer without a name was opened.
+    LogReplaced = 23,
 }
 
 impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [AbortReason; 22] = [
+    const ALL: [AbortReason; 24] = [
         AbortReason::ConditionFailed,
         AbortReason::NotHolder,
         AbortReason::NotANumber,
@@ -300,6 +304,8 @@ impl AbortReason {
         AbortReason::TooManyConsumers,
         AbortReason::LogRangeInUse,
         AbortReason::BadPosition,
+        AbortReason::FuturePosition,
+        AbortReason::LogReplaced,
     ];
 
     /// Returns whether the client should send the same request again. A session does not cache such

@@ -593,9 +593,11 @@ impl Edit<'_> {
     pub(crate) fn defer_delete(&mut self, delete_set: DeleteSet<'_>) -> u64 {
         if self.store.count_from(delete_set, RESERVED_KEYS) != Some(0) {
             self.store.invalidate_if_reserved(RESERVED_KEYS);
-        } else if self.store.keys.item(LOG_KEYS).is_none()
-            && self.store.count_from(delete_set, LOG_KEYS) != Some(0)
+        } else if let DeleteSet::Range(start, _) = delete_set
+            && start > LOG_KEYS
         {
+            self.store.invalidate_if_reserved(start);
+        } else if self.store.count_from(delete_set, LOG_KEYS) != Some(0) {
             self.store.invalidate_if_reserved(LOG_KEYS);
         }
         let (revision, count) = (self.revision(), self.store.keys.count_delete_set(delete_set));

@@ -46,6 +46,8 @@ pub(crate) struct Transaction<'s> {
     pub(crate) operations: Operations<'s>,
     /// The cluster's feature level.
     pub(crate) level: u16,
+    /// The cluster time.
+    pub(crate) now_ms: u64,
     pub(crate) locks: &'s Locks,
     pub(crate) sessions: &'s Sessions,
     pub(crate) source: &'s EntrySource<'s>,
@@ -195,7 +197,7 @@ impl Transaction<'_> {
             } else if let Operation::DeleteUnlimited { start, end } = operation {
                 plan.unlimited_keys += store.keys.count(start, end);
             } else if let Operation::Log(operation) = operation {
-                plan.unlimited_keys += log::deleted_keys_max(&store.keys, &operation);
+                plan.unlimited_keys += log::deleted_keys_max(&store.keys, &operation, self.now_ms);
             }
         }
         Ok(())

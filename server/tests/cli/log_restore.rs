@@ -148,9 +148,11 @@ fn every_kind_of_restore_reproduces_logs() {
     assert_copied(&source, &from_pipe);
 
     let live = Node::start();
-    restore_live(&live, &backup, "", &["--yes"]).expect(0, &[]);
-    let again = restore_live(&live, &backup, "", &["--yes"]).expect(0, &[]);
-    assert!(again.text().starts_with("nothing to restore"), "{again:?}");
+    for prefix in names(&source).iter().map(String::as_str).chain(["city"]) {
+        restore_live(&live, &backup, prefix, &["--yes"]).expect(0, &[]);
+        let again = restore_live(&live, &backup, prefix, &["--yes"]).expect(0, &[]);
+        assert!(again.text().starts_with("nothing to restore"), "{again:?}");
+    }
     assert_copied(&source, &live);
 }
 
@@ -242,13 +244,13 @@ fn log_of_another_cluster_is_compared_by_its_messages_and_replaced_only_on_reque
 #[test]
 fn log_that_was_being_restored_is_skipped() {
     let source = Node::start();
-    begin_restore(&source, "partial");
-    append(&source, "whole", &["a"]);
+    begin_restore(&source, "app/partial");
+    append(&source, "app/whole", &["a"]);
     let backup = source.save();
-    for flags in [&[][..], &["--into-live", "--prefix", "", "--yes"]] {
+    for flags in [&[][..], &["--into-live", "--prefix", "app/", "--yes"]] {
         let target = Node::start();
-        target.restore(&backup, flags).expect(0, &["warning: skipping log `partial`"]);
-        assert_eq!(names(&target), ["whole"]);
+        target.restore(&backup, flags).expect(0, &["warning: skipping log `app/partial`"]);
+        assert_eq!(names(&target), ["app/whole"]);
     }
 }
 
@@ -279,7 +281,7 @@ fn batch_above_the_size_limit_is_reported_with_its_log() {
     source.text(&["backup", "save", &file]);
     let problem = ["a batch of log `orders`", "--value-bytes-max"];
     target.run(&["backup", "restore", &file]).expect(1, &problem);
-    restore_live(&target, &backup, "", &["--yes"]).expect(1, &problem);
+    restore_live(&target, &backup, "orders", &["--yes"]).expect(1, &problem);
     assert_eq!(target.text(&["range"]), "");
     target.restore(&backup, &[]).expect(1, &problem);
 }
@@ -318,7 +320,6 @@ fn positions_continue_after_the_copy_of_drained_records() {
     let live =
         ["backup", "restore", &backup, "--into-live", "--other-cluster", "--yes", "--prefix"];
     for copy in [
-        [&live[..], &[""]].concat(),
         [&live[..], &["log/"]].concat(),
         vec!["import", "etcd", &export, "--first-revision", "source"],
     ] {

@@ -11,9 +11,6 @@ use tokio::task::JoinSet;
 
 use super::{one_node, ready, run, three_nodes};
 
-#[path = "../../../client/tests/cluster/logs.rs"]
-mod logs;
-
 macro_rules! example {
     ($name:ident, $path:literal) => {
         #[path = $path]
@@ -28,7 +25,7 @@ example!(partitions, "../../../client/examples/partitions.rs");
 example!(read_write_lock, "../../../client/examples/read_write_lock.rs");
 example!(zookeeper_lock, "../../../client/examples/zookeeper_lock.rs");
 
-async fn session(client: &Client) -> Session {
+pub(super) async fn session(client: &Client) -> Session {
     client.session(WAIT_TIMEOUT, "recipe").await.expect("the cluster is available")
 }
 

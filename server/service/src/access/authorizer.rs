@@ -453,8 +453,19 @@ impl Authorizer {
 
     #[inline]
     fn permits(&self, permission: &Permission<'_>) -> bool {
-        let allows = |permissions: &Arc<UserPermissions>| permissions.permits(permission);
+        let allows = |permissions: &Arc<UserPermissions>| {
+            permissions.permits(permission) && self.may_see_deleted_logs(permissions, permission)
+        };
         self.is_open || self.user == ADMINISTRATOR || self.permissions.as_ref().is_some_and(allows)
+    }
+
+    /// The history keeps the keys of logs after the last log is deleted. As before that, only a user
+    /// who may read or watch all keys may do so with them.
+    fn may_see_deleted_logs(&self, permissions: &UserPermissions, needed: &Permission<'_>) -> bool {
+        let sees_logs = matches!(needed.verb, Verb::Read | Verb::Watch)
+            && needed.target.reaches_logs()
+            && self.access_control.hides_logs();
+        !sees_logs || permissions.permits(&Permission::keys(needed.verb, &[0], Some(RESERVED_KEYS)))
     }
 
     /// Writes an audit line for a denial and returns the error for the client.

@@ -86,6 +86,16 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
             let message = "a restored position is out of order, or ahead of this cluster's clock";
             return Error::not_done(ErrorCode::BadRequest, message);
         }
+        AbortReason::FuturePosition => {
+            let message = "the cluster has not reached that position; to discard all messages, trim \
+                before the log's last position plus 1";
+            return Error::not_done(ErrorCode::FutureRevision, message);
+        }
+        AbortReason::LogReplaced => {
+            let message =
+                "the log was deleted or replaced by a restore after this producer was opened";
+            return Error::not_done(ErrorCode::ConditionFailed, message);
+        }
         AbortReason::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
         AbortReason::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
         AbortReason::NotANumber => (ErrorCode::NotACounter, "the key's value is not an integer"),

@@ -9,7 +9,7 @@ use protocol::{Certainty, Error, ErrorCode, Item, OperationResult, RangeItem, Re
 
 use super::errors::explain;
 use super::kv::KvQuery;
-use super::log::UnfinishedPage;
+use super::log_page::UnfinishedPage;
 use super::page::MissingValues;
 use super::{Query, Step};
 use crate::api::op_result::OpResult;

@@ -1,18 +1,12 @@
 //! Reads and lists logs.
-//!
-//! A reader has *missed* messages if the log had any from the reader's position on that a trim has
-//! discarded. The head tells that for deleted batches. A trim within a batch only raises the floor,
-//! so for the first batch of a page it is decided from the batch's spans, once its value is loaded.
 
-use bytes::Bytes;
-use protocol::{
-    Batch, Error, ErrorCode, KeyRange, LogPage, LogRead, LogResponse, LogStart, StoredBatch,
-};
+use protocol::{Error, ErrorCode, KeyRange, LogPage, LogRead, LogResponse, LogStart, StoredBatch};
 use state::mutant::{self, Mutant};
 use state::{ApplyBudget, LogView, log_tail_keys};
 
 use super::errors::restoring_error;
 use super::fetch::{Fetch, Partial};
+use super::log_page::{UnfinishedPage, missed};
 use super::page::Page;
 use super::{Reply, STEP_COST_MAX, Step, View};
 use crate::api::op_result::OpResult;
@@ -29,18 +23,6 @@ pub(crate) struct LogWait {
     pub(crate) revision: u64,
     /// The read that follows the wait.
     pub(crate) read: LogRead,
-}
-
-/// A page whose exact start is not known until its first batch is loaded.
-#[derive(Debug)]
-pub(super) struct UnfinishedPage {
-    log: Bytes,
-    /// `start` is the lowest position that the reader wants.
-    pub(super) page: LogPage,
-    /// The earliest time that the reader wants.
-    time_ms_min: u64,
-    /// The position from which the log retains all messages.
-    beginning: u64,
 }
 
 impl View<'_> {
@@ -139,33 +121,4 @@ impl View<'_> {
         }
         Ok(position)
     }
-}
-
-impl UnfinishedPage {
-    /// Finds the first message that the reader wants.
-    ///
-    /// Requires: the batches are loaded.
-    pub(super) fn finish(self) -> Result<OpResult, Error> {
-        let UnfinishedPage { log, mut page, time_ms_min, beginning } = self;
-        if let Some(StoredBatch { position, time_ms, bytes }) = page.batches.first() {
-            let batch = Batch::open(bytes)
-                .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
-            let first =
-                batch.seek((*position, *time_ms), (page.start, time_ms_min)).unwrap_or(*position);
-            if first < beginning {
-                return Err(missed(&log, page.start, beginning));
-            }
-            page.start = first;
-        }
-        Ok(OpResult::Log(LogResponse::Page(page)))
-    }
-}
-
-fn missed(log: &[u8], position: u64, beginning: u64) -> Error {
-    let message = format!(
-        "the reader of log `{}` is at position {position}, but the messages below position \
-         {beginning} have been trimmed",
-        String::from_utf8_lossy(log)
-    );
-    Error::not_done(ErrorCode::MessagesMissed, message)
 }

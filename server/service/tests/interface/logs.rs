@@ -233,8 +233,8 @@ fn quota_on_a_prefix_counts_its_logs_and_lets_them_be_trimmed() {
         call(cluster, appending("t/other", &[&large])).unwrap_err(),
         ErrorCode::ResourceExhausted
     );
-    append(cluster, "u/log", &[&large]);
-    call(cluster, write("t/log", LogAction::Trim { before: u64::MAX })).unwrap();
+    let before = append(cluster, "u/log", &[&large]);
+    call(cluster, write("t/log", LogAction::Trim { before })).unwrap();
     append(cluster, "t/other", &[&large, &large]);
 }
 
@@ -250,6 +250,7 @@ fn permissions_apply_to_the_names_of_logs() {
     let records = [
         grant(Verb::Read, b"m", None),
         grant(Verb::Write, b"orders/consumers/mine", Some(b"orders/consumers/mine\0")),
+        grant(Verb::Write, b"billing/consumers/", Some(b"billing/consumers0")),
         grant(Verb::Write, b"out/", Some(b"out0")),
         Record::Member { user: "app", role: "role" },
         Record::User("app"),
@@ -267,6 +268,7 @@ fn permissions_apply_to_the_names_of_logs() {
         (reading("billing", 0, LogStart::Beginning, false), false),
         (open("orders", "mine"), true),
         (open("orders", "theirs"), false),
+        (open("billing", "mine"), false),
         (appending("orders", &["a"]), false),
         (write("orders", LogAction::Trim { before: 9 }), false),
         (appending("out/log", &["a"]), true),
@@ -279,4 +281,15 @@ fn permissions_apply_to_the_names_of_logs() {
         let denial = call_as(cluster, &app, op.clone()).err();
         assert_eq!(denial, (!is_allowed).then_some(ErrorCode::PermissionDenied), "{op:?}");
     }
+
+    // Regression: after the delete of the last log, an open-ended grant covered their history.
+    for log in ["billing", "orders", "out/log"] {
+        call_as(cluster, &Caller::Administrator, write(log, LogAction::Delete)).unwrap();
+    }
+    call_as(cluster, &app, scan(KeyRange::from("m"))).unwrap();
+    let past = Scan { revision, ..Scan::new(KeyRange::prefix(LOG_KEYS)) };
+    assert_eq!(
+        call_as(cluster, &app, Request::Scan(past)).err(),
+        Some(ErrorCode::PermissionDenied)
+    );
 }

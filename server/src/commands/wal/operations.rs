@@ -39,12 +39,9 @@ impl<'a> Summary<'a> {
             }
             Operation::Log(operation) => {
                 let batch = Some(operation.value).filter(|value| !value.is_empty());
-                (
-                    operation.opcode.name(),
-                    operation.name(),
-                    batch,
-                    Some(format!("{:?}", operation.arguments)),
-                )
+                let [first, second, third] = operation.arguments;
+                let arguments = format!("arguments {first} {second} {third}");
+                (operation.opcode.name(), operation.name(), batch, Some(arguments))
             }
             Operation::Advance { key, token, .. } => {
                 ("advance", key, None, Some(format!("to token {token}")))

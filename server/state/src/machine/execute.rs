@@ -335,8 +335,15 @@ impl State {
         // Search once for the key that the condition and the put of most transactions share.
         let unhinted = if hint == Hint::NONE { operations.first_key() } else { None };
         let hint = unhinted.map_or(hint, |key| self.store.keys.position(key));
-        let transaction =
-            Transaction { operations, level: self.level, locks, sessions, source, hint };
+        let transaction = Transaction {
+            operations,
+            level: self.level,
+            now_ms: meta.ms,
+            locks,
+            sessions,
+            source,
+            hint,
+        };
         let paused = self.paused_transaction.take().zip(self.incremental_delete.take());
         let (mut plan, mut copy) = match paused {
             Some(paused) => paused,

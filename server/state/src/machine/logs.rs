@@ -6,6 +6,7 @@ use protocol::{BatchError, merge_batches};
 
 use super::State;
 use crate::command::Command;
+use crate::level::LOG_LEVEL;
 use crate::log_format::{
     LOG_KEYS, LogKey, LogKeys, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
 };
@@ -50,15 +51,27 @@ impl State {
         })
     }
 
-    /// Iterates over the commands that trim the logs whose retention is due at the time `now_ms`.
-    pub fn due_log_trims(&self, now_ms: u64) -> impl Iterator<Item = Command> {
-        let [start, end] = bounds(TIMERS);
-        self.store.keys.range(&start, Some(&end)).map_while(move |(key, _)| {
-            let key = key.bytes();
-            let (due_ms, log) = parse_timer(&key)?;
-            (due_ms <= now_ms && self.log(log.0).is_some())
-                .then(|| command(LogOpcode::Expire, &log.head(), &[], [0; 3]))
-        })
+    /// Iterates over the timers of retention that are due at the time `now_ms`, each with the command
+    /// that trims its log. Begins after the timer `after`, and wraps around.
+    pub fn due_log_trims(
+        &self,
+        now_ms: u64,
+        after: &[u8],
+    ) -> impl Iterator<Item = (Bytes, Command)> {
+        let ([start, _], end) = (bounds(TIMERS), LogKeys(&[]).timer(now_ms.saturating_add(1)));
+        let middle = [after, &[0]].concat();
+        let (keys, middle) = (&self.store.keys, middle.as_slice().clamp(&start[..], &end[..]));
+        keys.range(middle, Some(&end)).chain(keys.range(&start, Some(middle))).filter_map(
+            |(key, _)| {
+                let key = key.bytes();
+                let (_, log) = parse_timer(&key)?;
+                self.changeable_log(log)?;
+                Some((
+                    Bytes::copy_from_slice(&key),
+                    command(LogOpcode::Expire, &log.head(), &[], [0; 3]),
+                ))
+            },
+        )
     }
 
     /// Iterates over all runs that wait to be merged, from the first log after `name` on.
@@ -70,9 +83,15 @@ impl State {
                 let key = key.bytes();
                 let ((log, position), start) = (parse_task(&key)?, inline(item).try_into().ok()?);
                 let run = u64::from_le_bytes(start)..=position;
-                Some(MergeTask::new(&self.log(log.0)?, run, item.mod_revision))
+                Some(MergeTask::new(&self.changeable_log(log)?, run, item.mod_revision))
             },
         )
+    }
+
+    /// An earlier release restores the keys of logs as ordinary keys, so they can exist at a feature
+    /// level at which no member can apply an operation on them.
+    fn changeable_log(&self, log: LogKeys<'_>) -> Option<LogView<'_>> {
+        self.log(log.0).filter(|_| self.level >= LOG_LEVEL)
     }
 }
 

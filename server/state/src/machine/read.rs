@@ -267,8 +267,16 @@ impl State {
         let source = &EntrySource { payload: &[], place: Location::new(0, 0), loaded: &loaded };
         let (locks, sessions, hint) = (&self.locks, &self.sessions, Hint::NONE);
         Some(
-            Transaction { operations, level: self.level, locks, sessions, source, hint }
-                .evaluate(&self.store, budget),
+            Transaction {
+                operations,
+                level: self.level,
+                now_ms: self.time_ms(),
+                locks,
+                sessions,
+                source,
+                hint,
+            }
+            .evaluate(&self.store, budget),
         )
     }
 

@@ -1,9 +1,8 @@
 //! The operations on logs. A transaction that has any starts with them, and has no `if`.
 
-use bytes::Bytes;
-use protocol::{Batch, CursorKind, LogAction, LogWrite};
+use protocol::{Batch, CursorKind};
 
-use super::{LOG, Operation, OperationWriter, Operations};
+use super::{LOG, Operation, Operations};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::log_format::{LogKeys, Part};
 
@@ -20,7 +19,7 @@ pub struct LogOperation<'a> {
     pub arguments: [u64; 3],
 }
 
-/// What a [`LogOperation`] does; see [`LogAction`]. Entries store the discriminant.
+/// What a [`LogOperation`] does; see [`protocol::LogAction`]. Entries store the discriminant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogOpcode {
     /// Adds a batch, whose position the leader assigns. Arguments: 1 and the required last
@@ -163,80 +162,4 @@ impl<'a> Operations<'a> {
         let is_log_write = self.is_log_write();
         !kinds.any(|kind| kind == LOG || is_log_write && matches!(kind, super::IF | super::APPEND))
     }
-}
-
-impl OperationWriter {
-    pub(crate) fn write_log(
-        &mut self,
-        opcode: LogOpcode,
-        key: &[u8],
-        value: &[u8],
-        arguments: [u64; 3],
-    ) {
-        self.write(&Operation::Log(LogOperation { opcode, key, value, arguments }));
-    }
-
-    fn write_log_action(&mut self, log: LogKeys<'_>, action: &LogAction) {
-        let mut write = |opcode, key: &[u8], arguments| {
-            self.write_log(opcode, key, action.batch().map_or(&[], |batch| batch), arguments);
-        };
-        match *action {
-            LogAction::Append { last, .. } => {
-                write(
-                    LogOpcode::Append,
-                    &log.batch(0),
-                    [last.is_some().into(), last.unwrap_or(0), 0],
-                );
-            }
-            LogAction::Open { kind, ref name } => {
-                write(LogOpcode::Open, &log.cursor(kind, name), [0; 3]);
-            }
-            LogAction::Advance { kind, ref name, epoch, sequence, progress } => {
-                write(LogOpcode::Advance, &log.cursor(kind, name), [epoch, sequence, progress]);
-            }
-            LogAction::Move { ref name, position } => {
-                write(LogOpcode::Move, &log.cursor(CursorKind::Consumer, name), [position, 0, 0]);
-            }
-            LogAction::Forget { kind, ref name, epoch } => {
-                write(LogOpcode::Forget, &log.cursor(kind, name), [epoch, 0, 0]);
-            }
-            LogAction::Trim { before } => write(LogOpcode::Trim, &log.head(), [before, 0, 0]),
-            LogAction::Retain(retention) => {
-                write(LogOpcode::Retain, &log.head(), [retention.age_ms, retention.bytes, 0]);
-                write(LogOpcode::Expire, &log.head(), [0; 3]);
-            }
-            LogAction::Delete => write(LogOpcode::Delete, &log.head(), [0; 3]),
-            LogAction::BeginRestore { replace } => {
-                write(LogOpcode::Delete, &log.head(), [(!replace).into(), 0, 0]);
-                write(LogOpcode::BeginRestore, &log.head(), [0; 3]);
-            }
-            LogAction::RestoreBatch { id, position, time_ms, .. } => {
-                write(LogOpcode::RestoreBatch, &log.batch(position), [id, time_ms, 0]);
-            }
-            LogAction::RestoreCursor { id, kind, ref name, progress } => {
-                write(LogOpcode::RestoreCursor, &log.cursor(kind, name), [id, progress, 0]);
-            }
-            LogAction::FinishRestore { id, deleted, floor } => {
-                write(LogOpcode::FinishRestore, &log.head(), [id, deleted, floor]);
-            }
-            _ => unreachable!("the protocol crate of this release has no other action"),
-        }
-    }
-
-    /// Appends the operations of a write of logs, with position 0 in every appended batch.
-    ///
-    /// Requires: the request and its batches are valid, and an appended batch has one span.
-    pub fn write_log_request(&mut self, request: &LogWrite) {
-        for operation in &request.log_operations {
-            self.write_log_action(LogKeys(&operation.log), &operation.action);
-        }
-        self.write_request(&request.operations);
-    }
-}
-
-/// Encodes the operations of a [`LogWrite`]; see [`OperationWriter::write_log_request`].
-pub fn encode_log_write(request: &LogWrite) -> Bytes {
-    let mut writer = OperationWriter::default();
-    writer.write_log_request(request);
-    writer.finish()
 }

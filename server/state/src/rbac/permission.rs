@@ -74,7 +74,7 @@ impl Target<'_> {
     }
 
     /// Returns whether the target has any key in the range of logs.
-    pub(crate) fn reaches_logs(&self) -> bool {
+    pub fn reaches_logs(&self) -> bool {
         let reaches = |start: &[u8], end: Option<&[u8]>| {
             end.is_none_or(|end| end > LOG_KEYS.max(start))
                 && (start < LOG_KEYS || start.starts_with(LOG_KEYS))

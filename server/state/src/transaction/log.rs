@@ -55,18 +55,22 @@ pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Optio
 }
 
 /// Returns at least the number of keys that an operation deletes, unless that number is small.
-pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>) -> u64 {
+pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>, now_ms: u64) -> u64 {
     let (log, [first, ..]) = (operation.target().0, operation.arguments);
     let [start, end] = log.all();
+    let below = |position| keys.count(&start, Some(&log.batch(position)));
     match operation.opcode {
-        LogOpcode::Trim => keys.count(&start, Some(&log.batch(first))),
-        LogOpcode::Delete | LogOpcode::Expire => keys.count(&start, Some(&end)),
+        LogOpcode::Trim => below(first),
+        LogOpcode::Expire => {
+            LogView::open(keys, log).map_or(0, |it| below(it.retained_from(now_ms)))
+        }
+        // An expire with the new limits follows a retain.
+        LogOpcode::Delete | LogOpcode::Retain => keys.count(&start, Some(&end)),
         LogOpcode::Append
         | LogOpcode::Open
         | LogOpcode::Advance
         | LogOpcode::Move
         | LogOpcode::Forget
-        | LogOpcode::Retain
         | LogOpcode::BeginRestore
         | LogOpcode::RestoreBatch
         | LogOpcode::RestoreCursor
@@ -125,7 +129,22 @@ impl Execution<'_, '_> {
         if !matches!(operation.opcode, LogOpcode::Trim | LogOpcode::Expire) {
             return Ok(Progress::Whole);
         }
-        Ok(self.delete_unlimited(placed, &log.batch(0), Some(&log.batch(deleted + 1))))
+        let bounds = [0, deleted + 1];
+        Ok(self.delete_ranges(
+            placed,
+            &[bounds.map(|it| log.task(it)), bounds.map(|it| log.batch(it))],
+        ))
+    }
+
+    fn delete_ranges(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        ranges: &[[LogKey; 2]; 2],
+    ) -> Progress {
+        let is_whole = |[start, end]: &[LogKey; 2]| {
+            self.delete_unlimited(placed, start, Some(end)) == Progress::Whole
+        };
+        if ranges.iter().all(is_whole) { Progress::Whole } else { Progress::Part }
     }
 
     fn view(&self, log: LogKeys<'_>) -> Option<LogView<'_>> {
@@ -171,10 +190,8 @@ impl Execution<'_, '_> {
             self.move_timer(log, view.due_ms(), None);
             self.edit.delete(&log.head());
         }
-        for [start, end] in [log.tasks(), log.all()] {
-            if self.delete_unlimited(placed, &start, Some(&end)) == Progress::Part {
-                return Ok(Progress::Part);
-            }
+        if self.delete_ranges(placed, &[log.tasks(), log.all()]) == Progress::Part {
+            return Ok(Progress::Part);
         }
         if self.edit.keys().count(LOG_KEYS, Some(RESERVED_KEYS)) == 1 {
             self.edit.delete(LOG_KEYS);
@@ -256,7 +273,7 @@ impl Execution<'_, '_> {
             let merged = Mark {
                 first: first.first,
                 run: 0,
-                messages: total(last.messages_after(&first) + u64::from(first.messages)),
+                messages: total(last.messages_after(&first).saturating_add(first.messages.into())),
                 bytes: total(last.bytes_since(&first)),
                 ..last
             };
@@ -271,7 +288,12 @@ impl Execution<'_, '_> {
 
     /// Raises the floor, and marks the batches below it as deleted.
     fn trim(&mut self, log: LogKeys<'_>, before: u64) -> Executed {
-        let Some(view) = self.view(log) else { return Ok(()) };
+        let view = self.view(log);
+        // A late copy of such a trim would discard messages that were appended after it.
+        if before > self.transaction.locks.grants.max(view.as_ref().map_or(0, LogView::last)) + 1 {
+            return Err(AbortReason::FuturePosition);
+        }
+        let Some(view) = view else { return Ok(()) };
         if view.is_restoring() {
             return Err(AbortReason::LogRestoring);
         }
@@ -324,7 +346,20 @@ impl Execution<'_, '_> {
         let is_current =
             |it: &Cursor| it.epoch != 0 && it.epoch == epoch || mutant::is(Mutant::LogEpochIgnored);
         let cursor = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
-        let mut cursor = cursor.filter(is_current).ok_or(AbortReason::Fenced)?;
+        let (log, part) = operation.target();
+        let Some(mut cursor) = cursor.filter(is_current) else {
+            // A producer without a name answers `Fenced` by opening a new cursor.
+            let is_replaced = matches!(part, Part::Cursor(_, []))
+                && self.view(log).is_none_or(|view| view.id() > epoch);
+            return Err(if is_replaced { AbortReason::LogReplaced } else { AbortReason::Fenced });
+        };
+        // The beginning moves with every trim, so a consumer there would not notice one.
+        let progress = match (part, progress) {
+            (Part::Cursor(CursorKind::Consumer, _), 0) => {
+                self.view(log).map_or(0, |it| it.beginning())
+            }
+            _ => progress,
+        };
         match sequence.checked_sub(cursor.sequence) {
             Some(0) => {}
             Some(ahead) if ahead < CURSOR_WINDOW as u64 => return Err(AbortReason::OutOfOrder),

@@ -85,8 +85,9 @@ impl Pair {
 
     /// Proposes all that a leader would.
     fn maintain(&mut self) {
-        while let Some(command) =
-            self.next_merge().or_else(|| self.node.state.due_log_trims(self.now_ms).next())
+        while let Some(command) = self
+            .next_merge()
+            .or_else(|| self.node.state.due_log_trims(self.now_ms, b"").next().map(|it| it.1))
         {
             self.run(Origin::NONE, &command);
         }
@@ -217,7 +218,7 @@ fn required_last_position_survives_a_trim() {
     let mut pair = Pair::new();
     let after = |last| LogAction::Append { batch: batch(&["a", "b"]), last: Some(last) };
     let last = number(pair.write("log", [after(0)])) + 1;
-    pair.write("log", [LogAction::Trim { before: u64::MAX }]);
+    pair.write("log", [LogAction::Trim { before: last + 1 }]);
     for wrong in [0, last - 1, last + 1] {
         assert_eq!(abort_reason(pair.write("log", [after(wrong)])), Some(AbortReason::LogChanged));
     }
@@ -337,6 +338,103 @@ fn ordinary_writes_cannot_reach_a_log_and_no_log_hides_ordinary_keys() {
     assert_eq!(execute(node, put(&key)), denied);
     assert_eq!(execute(node, Command::DeleteRange { start: "a".into(), end: None }), denied);
     assert_eq!(transact(node, &[Operation::delete(key)]), denied);
+}
+
+/// Regression: the write that created the first log could put any key of any log.
+#[test]
+fn first_write_of_a_log_cannot_reach_the_keys_of_logs() {
+    let operations = vec![Operation::put([LOG_KEYS, b"other\0\x02"].concat(), "forged")];
+    let write = command(&LogWrite { operations, ..LogWrite::new("log", [append(&["a"])]) });
+    assert_eq!(Pair::new().run(Origin::NONE, &write), Outcome::Forbidden(Denial::Logs));
+}
+
+/// Regression: a late copy of a trim beyond the end discarded newer messages.
+#[test]
+fn trim_names_no_position_that_a_later_message_could_precede() {
+    let mut pair = Pair::new();
+    let trim = |before| [LogAction::Trim { before }];
+    assert_eq!(abort_reason(pair.write("log", trim(100))), Some(AbortReason::FuturePosition));
+    pair.append("log", &["a"]);
+    let last = pair.append("other", &["a", "b"]) + 1;
+    assert_eq!(abort_reason(pair.write("log", trim(last + 2))), Some(AbortReason::FuturePosition));
+    pair.write("log", trim(last + 1));
+    pair.append("log", &["b"]);
+    pair.write("log", trim(last + 1));
+    assert_eq!(pair.values("log"), ["b"]);
+}
+
+/// Regression: a consumer that committed directly after a skip did not notice later trims.
+#[test]
+fn consumer_at_the_beginning_does_not_move_with_it() {
+    let (mut pair, kind) = (Pair::new(), CursorKind::Consumer);
+    let first = pair.append("log", &["a", "b", "c"]);
+    let (epoch, _) = pair.open(kind, "c");
+    pair.write("log", [LogAction::Trim { before: first + 1 }]);
+    pair.write(
+        "log",
+        [LogAction::Advance { kind, name: "c".into(), epoch, sequence: 0, progress: 0 }],
+    );
+    pair.write("log", [LogAction::Trim { before: first + 2 }]);
+    assert_eq!(pair.open(kind, "c").1, first + 1);
+}
+
+/// Regression: the producer took a delete for an expiry, and created the log again without limits.
+#[test]
+fn producer_without_a_name_learns_that_its_log_was_deleted() {
+    let mut pair = Pair::new();
+    let (epoch, _) = pair.open(CursorKind::Producer, "");
+    for action in [LogAction::Delete, append(&["a"])] {
+        pair.write("log", [action]);
+        let outcome = pair.write("log", produce("", epoch, 0));
+        assert_eq!(abort_reason(outcome), Some(AbortReason::LogReplaced));
+    }
+}
+
+/// Regression: the tasks of discarded runs delayed the appends of a log with a small limit.
+#[test]
+fn retention_ends_the_merges_of_the_runs_that_it_discards() {
+    let mut pair = Pair::new();
+    pair.write("log", [LogAction::Retain(LogRetention { age_ms: 0, bytes: 200 })]);
+    for _ in 0..500 {
+        pair.append("log", &["a"]);
+        let trim = pair.node.state.due_log_trims(pair.now_ms, b"").next();
+        trim.map(|(_, trim)| pair.run(Origin::NONE, &trim));
+    }
+    assert!((1..=9).contains(&pair.node.state.merge_tasks(b"").count()));
+}
+
+/// Regression: logs that always exceeded their size kept the leader from trimming the others.
+#[test]
+fn due_trims_take_turns() {
+    let mut pair = Pair::new();
+    for log in ["a", "b", "c"] {
+        let retain = LogAction::Retain(LogRetention { age_ms: 0, bytes: 1 });
+        pair.write(log, [retain, append(&["a"]), append(&["b"])]);
+    }
+    let mut after = Bytes::new();
+    let turns = [(); 4].map(|()| {
+        (after, _) = pair.node.state.due_log_trims(pair.now_ms, &after.clone()).next().unwrap();
+        *after.last().unwrap()
+    });
+    assert_eq!(&turns, b"abca");
+}
+
+/// Regression: during an upgrade, the leader proposed commands that no member could apply.
+#[test]
+fn logs_that_an_earlier_release_restored_wait_for_their_feature_level() {
+    let mut pair = Pair::new();
+    pair.write("log", [LogAction::Retain(LogRetention { age_ms: 1_000, bytes: 0 })]);
+    pair.write("log", [append(&["a"]), append(&["b"]), append(&[&"x".repeat(32 << 10)])]);
+    let mut copy = node_at(LOG_LEVEL - 1);
+    pair.node.state.range(LOG_KEYS, None, usize::MAX, usize::MAX, |key, item| {
+        let value = pair.node.value_in(key, &item);
+        execute(&mut copy, Command::Put { key: Bytes::copy_from_slice(key), value });
+    });
+    let due = |node: &Node| {
+        (node.state.due_log_trims(u64::MAX, b"").count(), node.state.merge_tasks(b"").count())
+    };
+    assert!(copy.state.log(b"log").is_some());
+    assert_eq!((due(&pair.node), due(&copy)), ((1, 1), (0, 0)));
 }
 
 #[test]

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Append, BulkRequest, Consistency, ErrorCode, Expect, ImportBatch, ImportStep, KeyRange,
-    LockMode, MemberChange, Operation, Origin, Request, Response, Scan, StreamRequest, Wait, Watch,
-    frame, kind,
+    Append, BulkRequest, Consistency, ErrorCode, Expect, IfNotLeader, ImportBatch, ImportStep,
+    KeyRange, LockMode, LogAction, LogRead, LogRequest, LogRetention, LogStart, LogWrite,
+    MemberChange, Operation, Origin, Request, Response, Scan, StreamRequest, Wait, Watch, frame,
+    kind,
 };
 use service::native::Connection;
 
@@ -51,15 +52,14 @@ pub(super) fn rows(session: u64) -> Vec<Row<Probe>> {
         for request in keys(name) {
             add(need, Box::new(move |_, out| request.encode_into(1, out)));
         }
+        for request in logs(name) {
+            add(need, Box::new(move |_, out| request.encode_for(IfNotLeader::Relay, 1, out)));
+        }
         add(
             need,
             Box::new(move |origin, out| {
                 let record = Operation::put_sequential(protocol::Lifetime::Endless, name, "v");
-                Append { origin, operations: [record] }.encode_for(
-                    protocol::IfNotLeader::Relay,
-                    1,
-                    out,
-                );
+                Append { origin, operations: [record] }.encode_for(IfNotLeader::Relay, 1, out);
             }),
         );
         let (name, wait, mode) = (Bytes::from(name), Wait::Try, LockMode::Shared);
@@ -115,6 +115,16 @@ fn keys(name: &'static str) -> Vec<Request> {
         ]);
     }
     requests
+}
+
+/// The requests that need a permission for the name of one log.
+fn logs(name: &'static str) -> [LogRequest; 4] {
+    [
+        LogRequest::Write(LogWrite::new(name, [LogAction::Delete])),
+        LogRequest::Write(LogWrite::new(name, [LogAction::Retain(LogRetention::default())])),
+        LogRequest::Read(LogRead { log: name.into(), id: 0, start: LogStart::End, wait: false }),
+        LogRequest::List(KeyRange::prefix(name)),
+    ]
 }
 
 fn others(session: u64) -> Vec<(Need, Request)> {

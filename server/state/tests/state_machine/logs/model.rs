@@ -72,7 +72,7 @@ fn run(seed: u64) {
                 );
             }
             75..80 => {
-                let before = pair.last.saturating_sub(random.u64(..100)) + 2;
+                let before = pair.last.saturating_sub(random.u64(..100)) + 1;
                 pair.write(name, [LogAction::Trim { before }]);
                 model.messages.retain(|(position, ..)| *position >= before);
             }
@@ -86,7 +86,9 @@ fn run(seed: u64) {
                 *model = Model::default();
             }
             86..90 => late.extend(
-                pair.next_merge().into_iter().chain(pair.node.state.due_log_trims(u64::MAX)),
+                pair.next_merge()
+                    .into_iter()
+                    .chain(pair.node.state.due_log_trims(u64::MAX, b"").map(|(_, trim)| trim)),
             ),
             90..94 => {
                 late.pop().into_iter().for_each(|command| _ = pair.run(Origin::NONE, &command));

@@ -1,5 +1,4 @@
-//! Tests of logs and records against real nodes. The `tests` package runs them, because it builds
-//! the server.
+//! Tests the Rust client's logs and records against real nodes.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fmt::Debug;
@@ -12,9 +11,11 @@ use client::{
     LogReader, LogStart, Message, Operation, ProducerOptions, Wait,
 };
 use kit::cluster::Cluster;
+use protocol::{CursorKind, LogAction};
 use tests::cluster::{Observe, until};
 
-use super::{one_node, ready, run, session, three_nodes};
+use super::recipes::session;
+use super::{one_node, ready, run, three_nodes};
 
 /// Waits until logs are enabled, and returns a client and a log that does not exist.
 async fn new_log(cluster: &Cluster) -> (Client, Log) {
@@ -123,14 +124,27 @@ fn unnamed_producer_replaces_its_lost_cursor_and_sends_after_it_is_dropped() {
         let cluster = one_node();
         let (client, log) = new_log(&cluster).await;
         let producer = log.producer(ProducerOptions::new()).await.unwrap();
-        producer.send("deleted").await.unwrap().await.unwrap();
-        log.delete().await.unwrap();
+        let (kind, epoch) = (CursorKind::Producer, client.get("key").await.unwrap().revision);
+        producer.send("first").await.unwrap().await.unwrap();
+        log.write(vec![LogAction::Forget { kind, name: Bytes::new(), epoch }]).await.unwrap();
         producer.send("a").await.unwrap();
         let last = producer.send("b").await.unwrap();
         drop(producer);
         client.settle().await.unwrap();
         assert!(matches!(poll_once(last), Some(Ok(_))));
-        assert_eq!(stored(&log).await, ["a", "b"]);
+        assert_eq!(stored(&log).await, ["first", "a", "b"]);
+    });
+}
+
+#[test]
+fn unnamed_producer_does_not_create_its_deleted_log_again() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        let producer = log.producer(ProducerOptions::new()).await.unwrap();
+        log.delete().await.unwrap();
+        assert_eq!(code(producer.send("a").await.unwrap().await), ErrorCode::ConditionFailed);
+        assert_eq!(log.status().await.unwrap(), None);
     });
 }
 

@@ -1,0 +1,51 @@
+//! Finds the first message of a page of a log.
+//!
+//! A reader has *missed* messages if the log had any from the reader's position on that a trim has
+//! discarded. The head tells that for deleted batches. A trim within a batch only raises the floor,
+//! so for the first batch of a page it is decided from the batch's spans, once its value is loaded.
+
+use bytes::Bytes;
+use protocol::{Batch, Error, ErrorCode, LogPage, LogResponse, StoredBatch};
+
+use crate::api::op_result::OpResult;
+
+/// A page whose exact start is not known until its first batch is loaded.
+#[derive(Debug)]
+pub(super) struct UnfinishedPage {
+    pub(super) log: Bytes,
+    /// `start` is the lowest position that the reader wants.
+    pub(super) page: LogPage,
+    /// The earliest time that the reader wants.
+    pub(super) time_ms_min: u64,
+    /// The position from which the log retains all messages.
+    pub(super) beginning: u64,
+}
+
+impl UnfinishedPage {
+    /// Finds the first message that the reader wants.
+    ///
+    /// Requires: the batches are loaded.
+    pub(super) fn finish(self) -> Result<OpResult, Error> {
+        let UnfinishedPage { log, mut page, time_ms_min, beginning } = self;
+        if let Some(StoredBatch { position, time_ms, bytes }) = page.batches.first() {
+            let batch = Batch::open(bytes)
+                .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
+            let first =
+                batch.seek((*position, *time_ms), (page.start, time_ms_min)).unwrap_or(*position);
+            if first < beginning {
+                return Err(missed(&log, page.start, beginning));
+            }
+            page.start = first;
+        }
+        Ok(OpResult::Log(LogResponse::Page(page)))
+    }
+}
+
+pub(super) fn missed(log: &[u8], position: u64, beginning: u64) -> Error {
+    let message = format!(
+        "the reader of log `{}` is at position {position}, but the messages below position \
+         {beginning} have been trimmed",
+        String::from_utf8_lossy(log)
+    );
+    Error::not_done(ErrorCode::MessagesMissed, message)
+}
