@@ -25,7 +25,7 @@ const (
 	producerWindow = 5
 	// producerBatchesMax limits the incomplete batches, and so the memory of a producer.
 	producerBatchesMax     = producerWindow + 3
-	producerBatchBytes     = 256 << 10
+	producerBatchBytes     = 500 << 10
 	producerTimeoutDefault = 2 * time.Minute
 )
 

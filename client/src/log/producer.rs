@@ -30,8 +30,8 @@ use crate::client::Client;
 use crate::shared::closed;
 use crate::{Error, Result};
 
-/// The size at which a batch is full, in bytes.
-const BATCH_BYTES: usize = 256 << 10;
+/// The size at which a batch is full, in bytes. Two batches fit into one page of a reader.
+const BATCH_BYTES: usize = 500 << 10;
 /// The number of full batches that may wait behind the ones in flight.
 const SEALED_MAX: usize = 4;
 const TIMEOUT_DEFAULT: Duration = Duration::from_mins(2);
@@ -48,7 +48,7 @@ pub struct ProducerOptions {
 /// Appends a stream of messages to a log, exactly once and in the order of the calls, also across
 /// failovers. Created by [`Log::producer`](crate::Log::producer).
 ///
-/// An idle producer sends a message immediately. Otherwise it collects batches of up to 256 KiB, and
+/// An idle producer sends a message immediately. Otherwise it collects batches of up to 500 KiB, and
 /// keeps up to 5 of them in flight.
 ///
 /// The first batch that fails ends the producer. All messages behind it and all later calls fail

@@ -31,7 +31,7 @@ WINDOW = 5
 """How many of a cursor's last writes the cluster recognizes when they are sent again."""
 BATCHES_MAX = WINDOW + 3
 """How many batches may be unfinished before `send` waits."""
-BATCH_BYTES = 256 * 1024
+BATCH_BYTES = 500 * 1024
 TIMEOUT_SECONDS = 120.0
 """How long a batch is retried if the application sets no timeout."""
 POLL_SECONDS = 1.0

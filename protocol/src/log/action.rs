@@ -73,7 +73,7 @@ pub enum LogAction {
     Move {
         /// The consumer's name.
         name: Bytes,
-        /// The new position. 0 means the beginning, and any position after the last message the end.
+        /// The new position. 0 means the beginning, and `u64::MAX` the end.
         position: u64,
     },
     /// Deletes a cursor, if it exists.

@@ -97,7 +97,12 @@ fn read_all(
         }
         if read == limit || line.len() > VALUE_BYTES_MAX {
             let message = format!("line {number} exceeds the limit of {VALUE_BYTES_MAX} bytes");
-            return Err(Failure::failed(message));
+            let failure = Failure::failed(message);
+            return Err(if line.contains(&b'\r') {
+                failure.hint("if carriage returns end the lines, convert them: tr '\\r' '\\n'")
+            } else {
+                failure
+            });
         }
         if !has_ending {
             // A lone carriage return ends a line only in an input without line feeds.
@@ -121,8 +126,9 @@ fn read_all(
 /// UTF-16 without a byte order mark is refused instead of converted, because it may be binary data.
 fn decoded(mut input: impl BufRead + 'static) -> Result<Box<dyn Read>, Failure> {
     let mut start = Vec::new();
-    let read = input.by_ref().take(4).read_until(b'\n', &mut start);
-    read.map_err(|error| Failure::failed(format!("cannot read stdin: {error}")))?;
+    let unreadable = |error| Failure::failed(format!("cannot read stdin: {error}"));
+    let is_utf16 = has_utf16_lines(input.fill_buf().map_err(unreadable)?);
+    input.by_ref().take(4).read_until(b'\n', &mut start).map_err(unreadable)?;
     let refuse = |encoding: &str| {
         let failure = Failure::usage(format!("stdin looks like {encoding}"));
         Err(failure.hint("convert the input to UTF-8, for example with `iconv`"))
@@ -136,12 +142,28 @@ fn decoded(mut input: impl BufRead + 'static) -> Result<Box<dyn Read>, Failure> 
         [1..=255, 0, 1..=255, 0] | [1..=255, 0, b'\n'] | [0, 1..=255, 0, 1..=255] => {
             return refuse("UTF-16 without a byte order mark");
         }
+        _ if is_utf16 => return refuse("UTF-16 without a byte order mark"),
         _ => None,
     };
     let input = Cursor::new(start).chain(input);
     Ok(match unit {
         Some(unit) => Box::new(Utf16::new(input, unit)),
         None => Box::new(input),
+    })
+}
+
+/// Returns whether the start of an input is UTF-16 text with a line feed. Text in UTF-8 never is,
+/// because that line feed has a zero byte.
+fn has_utf16_lines(start: &[u8]) -> bool {
+    [u16::from_le_bytes, u16::from_be_bytes].into_iter().any(|unit| {
+        let units = start.as_chunks().0.iter().map(|bytes| unit(*bytes));
+        // The start may end within a surrogate pair.
+        let mut text = char::decode_utf16(units.clone().chain([0xDC00])).collect::<Vec<_>>();
+        text.pop();
+        units.clone().any(|it| it == u16::from(b'\n'))
+            && text
+                .iter()
+                .all(|it| it.as_ref().is_ok_and(|it| it.is_whitespace() || !it.is_control()))
     })
 }
 
@@ -197,6 +219,19 @@ mod tests {
             let (lines, message) = read(&input);
             assert!(lines.is_empty() && message.unwrap().contains(name), "{input:?}");
         }
+    }
+
+    /// Regression: only text that starts with Latin letters was recognized.
+    #[test]
+    fn utf16_in_any_script_is_refused() {
+        let refusal = |input: Vec<u8>| read_all(Cursor::new(input), |_| true).err();
+        for text in ["Привет\nмир\n", "\nblank", "上海\r\n😀"] {
+            for input in [utf16(text), swapped(&utf16(text))] {
+                assert!(refusal(input).unwrap().message.contains("UTF-16"), "{text}");
+            }
+            assert!(refusal(text.into()).is_none());
+        }
+        assert!(refusal(b"ab\n\0\x01\0".to_vec()).is_none());
     }
 
     #[test]

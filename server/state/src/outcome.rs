@@ -273,7 +273,7 @@ pub enum AbortReason {
     LogRangeInUse = 20,
     /// A restored position is out of order, or ahead of the clock.
     BadPosition = 21,
-    /// A trim names a position that the cluster has not reached.
+    /// A trim or a move names a position that the cluster has not reached.
     FuturePosition = 22,
     /// The log was deleted or restored after its producer without a name was opened.
     LogReplaced = 23,

@@ -200,7 +200,22 @@ fn reader_of_trimmed_messages_fails_unless_it_skips_them() {
     }
     assert_eq!(read(&node, "l --as c"), "");
     assert_eq!(read(&node, "l"), "c d");
-    log(&node, "read l --from 1000000").expect(1, &["future_revision"]);
+    // Regression: the move of a consumer skipped messages without an error.
+    log(&node, &format!("read l --as c --from {}", positions[0])).expect(1, &["messages_missed"]);
+    for line in ["read l --from", "read l --as c --from", "move l c --to", "trim l --before"] {
+        log(&node, &format!("{line} 1000000")).expect(1, &["future_revision"]);
+    }
+}
+
+/// Regression: the command printed the messages of the new log, and only then failed.
+#[test]
+fn consumer_that_skips_missed_messages_ends_with_its_log() {
+    let (node, _) = node_with_a_log();
+    let mut follower = node.spawn(&words("log read l --follow --as c --skip-missed"));
+    follower.read_line();
+    wait::until("the consumer commits", || status(&node)["consumers"][0]["lag"] == 0);
+    log(&node, "delete l").expect(0, &[]);
+    follower.finish().expect(4, &["fenced"]);
 }
 
 #[test]

@@ -16,7 +16,10 @@ use crate::table::Table;
 const LONG_ABOUT: &str = "\
 Lists each log with its first retained position, its last position, the number and size of its \
 messages, and its retention limits. A second table has each consumer's position and lag, which is \
-the number of retained messages that it has not read. The JSON output also has the ID that stands \
+the number of retained messages that it has not read. Both counts are estimates for the part of a \
+merged batch that follows a trim or a consumer's position.
+
+The JSON output also has the ID that stands \
 for each name in the metrics of a cluster with authentication.
 
 Listing requires the permission to read all selected names.";

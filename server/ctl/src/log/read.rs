@@ -164,6 +164,12 @@ impl Reading<'_> {
                 Err(error)
                     if error.code() == ErrorCode::MessagesMissed && self.args.skip_missed =>
                 {
+                    // The consumer of a log that was deleted or restored is fenced.
+                    if let Some(cursor) = &mut self.cursor {
+                        while let Err(error) = cursor.advance(cursor.position).await {
+                            retries.after(error).await?;
+                        }
+                    }
                     notice(&format!("warning: {error}; continuing at the oldest retained message"));
                     self.reader.skip_missed();
                 }
@@ -184,7 +190,9 @@ impl Reading<'_> {
         if let Some(cursor) = &mut self.cursor {
             let position = rest.first().map_or(self.reader.position(), |next| next.position);
             let mut retries = Retries::new(self.args);
-            while let Err(error) = cursor.commit(position).await {
+            while position > cursor.position
+                && let Err(error) = cursor.advance(position).await
+            {
                 retries.after(error).await?;
             }
         }
@@ -200,15 +208,11 @@ impl Cursor {
     }
 
     /// Stores the position. After a failure, it may be called again with the same position.
-    async fn commit(&mut self, progress: u64) -> Result<(), Error> {
-        if progress > self.position {
-            let (kind, name) = (CursorKind::Consumer, self.name.clone());
-            let (epoch, sequence) = (self.epoch, self.sequence);
-            self.log
-                .write(vec![LogAction::Advance { kind, name, epoch, sequence, progress }])
-                .await?;
-            (self.sequence, self.position) = (sequence + 1, progress);
-        }
+    async fn advance(&mut self, progress: u64) -> Result<(), Error> {
+        let (kind, name) = (CursorKind::Consumer, self.name.clone());
+        let (epoch, sequence) = (self.epoch, self.sequence);
+        self.log.write(vec![LogAction::Advance { kind, name, epoch, sequence, progress }]).await?;
+        (self.sequence, self.position) = (sequence + 1, progress);
         Ok(())
     }
 }

@@ -87,8 +87,8 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
             return Error::not_done(ErrorCode::BadRequest, message);
         }
         AbortReason::FuturePosition => {
-            let message = "the cluster has not reached that position; to discard all messages, trim \
-                before the log's last position plus 1";
+            let message = "the cluster has not reached that position; the end of a log is its last \
+                position plus 1";
             return Error::not_done(ErrorCode::FutureRevision, message);
         }
         AbortReason::LogReplaced => {

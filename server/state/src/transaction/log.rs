@@ -286,14 +286,17 @@ impl Execution<'_, '_> {
         self.edit.delete(&task);
     }
 
+    /// Fails if a later message could get a position below `position`.
+    fn check_reached(&self, log: LogKeys<'_>, position: u64) -> Executed {
+        let last = self.transaction.locks.grants.max(self.view(log).map_or(0, |view| view.last()));
+        if position <= last + 1 { Ok(()) } else { Err(AbortReason::FuturePosition) }
+    }
+
     /// Raises the floor, and marks the batches below it as deleted.
     fn trim(&mut self, log: LogKeys<'_>, before: u64) -> Executed {
-        let view = self.view(log);
         // A late copy of such a trim would discard messages that were appended after it.
-        if before > self.transaction.locks.grants.max(view.as_ref().map_or(0, LogView::last)) + 1 {
-            return Err(AbortReason::FuturePosition);
-        }
-        let Some(view) = view else { return Ok(()) };
+        self.check_reached(log, before)?;
+        let Some(view) = self.view(log) else { return Ok(()) };
         if view.is_restoring() {
             return Err(AbortReason::LogRestoring);
         }
@@ -381,7 +384,11 @@ impl Execution<'_, '_> {
         let (log, [position, ..]) = (operation.target().0, operation.arguments);
         self.create_log(log)?;
         let view = self.view(log).expect("the log has just been found or created");
-        let progress = position.min(view.last() + 1).max(view.beginning());
+        let progress = match position {
+            0 => view.beginning(),
+            u64::MAX => view.last() + 1,
+            _ => self.check_reached(log, position).map(|()| position)?,
+        };
         self.put_cursor(operation, Cursor { progress, ..Cursor::default() })
     }
 
