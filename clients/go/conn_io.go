@@ -20,7 +20,7 @@ const (
 	writeBytesMax = 64 << 10
 	// spareBytesMax limits the buffer that the writer keeps for reuse. It has room for all batches
 	// that a producer has in flight.
-	spareBytesMax = 2 << 20
+	spareBytesMax = 4 << 20
 )
 
 // writeLoop sends all frames that have accumulated, so that concurrent calls share a system call.
