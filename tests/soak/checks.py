@@ -223,6 +223,7 @@ def project_checks() -> Iterator[Check]:
     yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)
     yield Check("semver", "scripts/check-semver", 600, needs_build=False, preparation="scripts/check-semver --build-only")
     yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
+    yield Check("log-operations", 'scripts/check-logs operations --bin "$PROGRAMS" --scale 0.2', 60)
     yield Check("console", 'scripts/check-console "$HOLDFAST"', 40, ["chromedriver", "chromium"])
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
     # Its exit code is 2 if an interpreter is not available.
