@@ -341,7 +341,8 @@ impl OptimisticTxn {
     /// A conflict fails with [`ErrorCode::ConditionFailed`] once the client's timeout has elapsed
     /// since the first attempt. If a resent commit conflicts and the earlier outcome was unknown,
     /// the error's outcome is unknown too, because the transaction may conflict with its own
-    /// earlier write.
+    /// earlier write. A commit that appends a record is not resent after an unknown outcome, and
+    /// fails with that certainty again.
     pub async fn commit(&mut self) -> Result<bool> {
         let attempt = mem::take(&mut self.attempt);
         let began = self.began.take().unwrap_or_else(Instant::now);
@@ -358,8 +359,13 @@ impl OptimisticTxn {
         // Record the commit as failed before sending it, because the caller may drop this future.
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
+        let appends = matches!(operations.last(), Some(Operation::PutSequential { .. }));
+        if appends && may_be_stored {
+            let message = "the earlier commit may be stored, so resending it could append twice";
+            return Err(protocol::Error::unknown(ErrorCode::Unavailable, message).into());
+        }
         let sent = Instant::now();
-        let result = if matches!(operations.last(), Some(Operation::PutSequential { .. })) {
+        let result = if appends {
             self.client.append_transaction(operations).await
         } else {
             self.client.transaction(operations).await

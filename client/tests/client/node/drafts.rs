@@ -43,6 +43,18 @@ async fn cancelled_commit_may_be_stored() {
     assert_eq!(commit(&node, &mut draft, CONFLICT).await, Err(Certainty::Unknown));
 }
 
+/// Regression: a repeated commit appended its record twice.
+#[tokio::test]
+async fn append_that_may_be_stored_is_not_resent() {
+    let (_node, mut draft) = start().await;
+    draft.append("log/", "record");
+    assert!(draft.commit().now_or_never().is_none());
+    for _ in 0..2 {
+        let error = draft.commit().now_or_never().expect("nothing is sent").unwrap_err();
+        assert_eq!(error.certainty(), Certainty::Unknown);
+    }
+}
+
 #[tokio::test]
 async fn read_or_write_discards_a_failed_commit() {
     let (node, mut draft) = start().await;

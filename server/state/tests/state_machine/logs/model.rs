@@ -9,7 +9,7 @@ use state::{LOG_KEYS, Origin};
 
 use super::{Pair, append, number};
 
-/// Names of which each is a prefix of the next (P2).
+/// Names of which each is a prefix of the next.
 const LOGS: [&str; 3] = ["account-1", "account-10", "account-100"];
 
 #[derive(Default)]
