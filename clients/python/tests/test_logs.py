@@ -304,7 +304,7 @@ class Tasks(AsyncClusterTest):
         self.assertEqual([message async for message in reader], [])
 
     async def test_cancelled_sends_are_not_stored_and_do_not_block_later_ones(self) -> None:
-        values = numbered(20, 200_000)
+        values = numbered(20, 300_000)  # Each fills one batch.
         producer = await self.log.producer()
         sends = [asyncio.ensure_future(producer.send(value)) for value in values]
         closing = asyncio.ensure_future(producer.close())
