@@ -183,8 +183,8 @@ func goldenReplies() map[string]any {
 		return &Item{Key: key, Value: []byte(value), CreateRevision: 2, ModRevision: 9, Version: 3}
 	}
 	leader, at := &member{2, "127.0.0.1:7401"}, time.UnixMilli(1_700_000_000_000)
-	message := func(position uint64, afterMs time.Duration, value string) Message {
-		return Message{position, at.Add(afterMs * time.Millisecond), []byte(value)}
+	message := func(position uint64, after time.Duration, value string) Message {
+		return Message{position, at.Add(after * time.Millisecond), []byte(value)}
 	}
 	return map[string]any{
 		"log_written": logWritten{12, 10, 1 << 20},
