@@ -58,7 +58,7 @@ func TestConcurrentSendersGetThePositionsOfTheirMessages(t *testing.T) {
 	}
 	group.Wait()
 	var counts [len(receipts)]int
-	// No flush precedes the read, because a producer sends all messages by itself.
+	// No flush precedes the read, because a producer sends all messages automatically.
 	reader := client.Log(p).NewReader(holdfast.FromBeginning())
 	for _, message := range take(4*2000, reader.Messages(ctx), func(m holdfast.Message) holdfast.Message { return m }) {
 		sender := message.Value[0] - '0'

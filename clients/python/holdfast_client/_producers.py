@@ -137,7 +137,7 @@ class ProducerState:
         was_closed, self._is_closed = self._is_closed, True
         yield from self.flush(timeout)
         if not self._name and not was_closed:
-            # All messages are stored, so a failure does not matter: the cursor then expires by itself.
+            # All messages are stored, so a failure does not matter: the cursor expires after its TTL.
             yield from quietly(_write(self._core, self._log, ForgetCursor(CursorKind.PRODUCER, b"", self._epoch), timeout))
 
     def abandon(self) -> None:
