@@ -39,6 +39,7 @@ pub(crate) mod region;
 pub(crate) mod relay;
 mod schedule;
 pub mod signal;
+pub(crate) mod signal_mask;
 pub mod syscall;
 mod transfer;
 pub mod uring;

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::meta::MetaChange;
 use self::meta::MetaUpdates;
 use crate::checkpoint::reserve::{Forecast, Spare};
 use crate::checkpoint::retention::Retained;
@@ -27,6 +28,7 @@ use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync};
 use crate::error::{EngineError, Fault};
 use crate::event::{Event, Status};
 use crate::format::slot_path;
+use crate::log::queue::AtomicBatch;
 use crate::log::{Acknowledged, Log};
 use crate::mutant::{self, Mutant};
 use crate::reads::{self, Reads};
@@ -96,6 +98,8 @@ pub struct Engine<D: Disk> {
     pending_events: Vec<Event>,
     gauge: SpaceGauge,
     halted: Option<EngineError>,
+    /// Whether turns only serve reads.
+    is_read_only: bool,
 }
 
 /// The components that [`crate::open`] builds an engine from.
@@ -109,6 +113,7 @@ pub(crate) struct Parts {
     pub(crate) spare: Spare,
     /// The segments that recovery has kept in memory, by slot.
     pub(crate) copies: BTreeMap<u32, RegionWriter>,
+    pub(crate) is_read_only: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -128,7 +133,8 @@ impl<D: Disk> std::fmt::Debug for Engine<D> {
 
 impl<D: Disk> Engine<D> {
     pub(crate) fn new(disk: Encrypted<Limited<D>>, dir: String, parts: Parts) -> Engine<D> {
-        let Parts { meta, mut slots, log, values, cleaning, retained, spare, copies } = parts;
+        let Parts { meta, mut slots, log, values, cleaning, retained, spare, copies, is_read_only } =
+            parts;
         let needs = space::needs(&log, &values, &retained);
         needs.writers.union(&needs.checkpoints).for_each(|slot| slots.take(*slot, 0));
         slots.free_unneeded(&needs, 0);
@@ -144,6 +150,7 @@ impl<D: Disk> Engine<D> {
         let unverified = log.index().deferred_runs().map(|run| run.slot).collect();
         let scrub = Scrub::new(log.options().scrub_bytes_per_second, unverified);
         let gauge = SpaceGauge::new(meta.slot_bytes);
+        let reads = Reads::new(log.options().read_frames_bytes_max);
         Engine {
             disk,
             dir,
@@ -163,7 +170,7 @@ impl<D: Disk> Engine<D> {
             keeps_log_after: None,
             reader,
             warming,
-            reads: Reads::default(),
+            reads,
             scrub,
             writers: [None, None, None],
             installed_upto: 0,
@@ -176,6 +183,7 @@ impl<D: Disk> Engine<D> {
             pending_events: Vec::new(),
             gauge,
             halted: None,
+            is_read_only,
         }
     }
 
@@ -189,11 +197,26 @@ impl<D: Disk> Engine<D> {
     /// - Each repair is for a faulty entry that no earlier write replaces, and has that entry's
     ///   term if the term is known.
     pub fn append(&mut self, append: Append) {
+        self.append_with_batches(append, &[]);
+    }
+
+    /// Like [`Engine::append`], and writes each of the `batches` of its entries in one frame.
+    pub(crate) fn append_with_batches(&mut self, append: Append, batches: &[AtomicBatch]) {
         if let Some(at) = append.reset {
             let is_backed = self.retained.infos().iter().any(|info| info.at == at);
             assert!(is_backed, "a reset to {at} requires a checkpoint there");
         }
-        self.log.append(append);
+        self.log.append(append, batches);
+    }
+
+    /// Queues the write with the number `write`, which removes the entries after `at`.
+    ///
+    /// Requires: `at` is before the last entry and not before the newest checkpoint, and the
+    /// [format version is raised](MetaChange::RaiseFormat).
+    pub(crate) fn truncate(&mut self, write: u64, at: Position) {
+        assert!(self.meta.may_have_tombstones());
+        assert!(self.retained.newest().is_none_or(|newest| newest.at.index <= at.index));
+        self.log.truncate(write, at);
     }
 
     /// Returns the ranges of corrupt entries that have no repair yet, in log order.
@@ -218,7 +241,9 @@ impl<D: Disk> Engine<D> {
             events.truncate(before);
             return Err(self.halt(fault.into()));
         }
-        if self.send(now_us, events) {
+        if self.is_read_only {
+            self.advance_reads(events);
+        } else if self.send(now_us, events) {
             // Submit the new log frames to the device now. The next call to `turn` handles any
             // completions that this poll returns.
             self.disk.poll(&mut self.completions);
@@ -368,6 +393,30 @@ impl<D: Disk> Engine<D> {
     /// log write (frame).
     pub fn durable(&self) -> (Position, u64) {
         (self.log.durable(), self.log.durable_seq())
+    }
+
+    /// See [`Log::durable_index_kept`].
+    pub(crate) fn durable_index_kept(&self) -> u64 {
+        self.log.durable_index_kept()
+    }
+
+    /// The size of the entries that are queued, but not yet in a frame.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.log.queued_bytes()
+    }
+
+    /// See [`Log::mark_start`].
+    pub(crate) fn mark_log_start(&mut self) {
+        self.log.mark_start();
+    }
+
+    /// Returns `Some(true)` once the log start is durable, and `Some(false)` if the disk is too full
+    /// to record it.
+    pub(crate) fn is_log_start_durable(&self) -> Option<bool> {
+        if !self.log.lacks_start_mark() {
+            return (!self.log.is_marking_start()).then_some(true);
+        }
+        (self.log.in_flight() == 0 && self.slots.is_exhausted()).then_some(false)
     }
 
     /// Returns the position before the first stored entry.
@@ -531,9 +580,8 @@ impl<D: Disk> Engine<D> {
         }
         self.free_slots();
         let has_sent = self.send_frames(now_us, events) | self.send_values(now_us, events);
-        let (reads, mut context) = self.reads_with_context();
-        reads.advance(&mut context);
-        events.append(&mut self.pending_events);
+        self.advance_reads(events);
+        self.advance_meta_change();
         self.retained.advance(now_us, &mut self.disk);
         let (scrub, mut context) = self.scrub_with_context();
         scrub.advance(now_us, &mut context);
@@ -546,6 +594,12 @@ impl<D: Disk> Engine<D> {
         self.warming.advance(&mut self.slots, &mut self.disk);
         self.update_space_level(events);
         has_sent
+    }
+
+    fn advance_reads(&mut self, events: &mut Vec<Event>) {
+        let (reads, mut context) = self.reads_with_context();
+        reads.advance(&mut context);
+        events.append(&mut self.pending_events);
     }
 
     /// Splits the engine into its pending reads and the state that those reads need, so that both

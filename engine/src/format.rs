@@ -14,8 +14,9 @@ pub const FORMAT_VERSION: u16 = 5;
 /// reject. The directory's other files decrypt to [`FORMAT_VERSION`].
 pub const FORMAT_VERSION_ENCRYPTED: u16 = 6;
 
-/// The format version in the `META` of a directory that may have [tombstones](tombstone_path).
-/// Earlier releases reject it, instead of reporting the returned log files as lost.
+/// The format version in the `META` of a directory that may have [tombstones](tombstone_path) and
+/// [TRUNCATE records](RECORD_TRUNCATE). Earlier releases reject it, instead of reporting either as
+/// corruption.
 pub const FORMAT_VERSION_TOMBSTONES: u16 = 7;
 
 /// Like [`FORMAT_VERSION_TOMBSTONES`], for an encrypted directory.
@@ -98,6 +99,9 @@ pub const RECORD_REPAIR: u8 = 5;
 /// The kind of a VALUES record: values with their keys. Allowed only in VALUES frames, the writes
 /// that store values outside log entries.
 pub const RECORD_VALUES: u8 = 6;
+/// The kind of a TRUNCATE record: the entries after the record's position are removed. It requires
+/// [`FORMAT_VERSION_TOMBSTONES`].
+pub const RECORD_TRUNCATE: u8 = 7;
 /// The size of the header before each key and value in a VALUES record. It holds both lengths and
 /// the value's checksum.
 pub const VALUE_HEADER_BYTES: usize = 16;

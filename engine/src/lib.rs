@@ -15,7 +15,7 @@
 //! # The event loop
 //!
 //! The engine starts no threads and reads no clock. It stores the terms and votes of Raft, but does
-//! not interpret them or the payloads. `examples/replicated_log.rs` is a complete program.
+//! not interpret them or the payloads.
 //!
 //! 1. Lock a directory ([`DirLock`]), open a disk on it ([`disk::open::open_disk`]) and [`open`]
 //!    the engine, which returns the [`Recovered`] state.

@@ -13,6 +13,7 @@
 //!   first frame opens a new segment instead.
 //! - A slot is released only when the first frame of the newest segment is durable, and no live
 //!   entry is stored in or before the slot.
+//! - An [`AtomicBatch`] is written in one frame.
 //! - A block of a log frame is never rewritten during the lifetime of its segment.
 
 use std::collections::VecDeque;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use self::pace::Pace;
+use self::queue::{AtomicBatch, Fate, Queued, Replacements};
 use crate::damage::Damage;
 use crate::format::{
     BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_COUNT_MAX, SEGMENT_HEADER_BYTES, TERM_UNKNOWN,
@@ -49,27 +51,8 @@ pub(crate) mod holes;
 pub(crate) mod index;
 pub(crate) mod locations;
 pub(crate) mod pace;
+pub(crate) mod queue;
 pub(crate) mod recovery;
-
-/// A change to the log that is queued but not yet part of a disk write.
-#[derive(Debug)]
-enum Queued {
-    HardState(HardState),
-    Reset(Position),
-    Entry(Entry),
-    /// A replacement copy of an entry whose stored copy is corrupt.
-    Repair(Entry),
-    /// Marks the end of the write with this number, which is durable once all earlier items are.
-    End(u64),
-}
-
-impl Queued {
-    /// Returns whether this item is a hard state or a log reset. Such items may be written to the
-    /// reserved log files, so that a full disk does not block them.
-    fn is_essential(&self) -> bool {
-        matches!(self, Queued::HardState(_) | Queued::Reset(_))
-    }
-}
 
 #[derive(Debug)]
 struct InFlight {
@@ -121,52 +104,6 @@ pub(crate) struct LogCounters {
     pub(crate) writes: Latencies,
 }
 
-/// Tracks which queued entries are replaced by later items in the queue (entries or resets). A
-/// replaced entry is still written, but its payload location is not recorded, because its index now
-/// refers to the replacement.
-#[derive(Debug, Default)]
-struct Replacements {
-    /// `queued` counts the entries and resets ever queued, and `staged` those moved from the queue
-    /// into a disk write.
-    queued: u64,
-    staged: u64,
-    /// The queued entries and resets that replace earlier entries. Each element is the item's queue
-    /// number and the first index that it replaces.
-    waiting: VecDeque<(u64, u64)>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
-    Stays,
-    IsReplaced,
-}
-
-impl Replacements {
-    fn queue(&mut self) {
-        self.queued += 1;
-    }
-
-    fn queue_replacing(&mut self, from: u64) {
-        self.queued += 1;
-        self.waiting.push_back((self.queued, from));
-    }
-
-    /// Returns whether a queued entry or reset replaces the entry at `index`.
-    fn will_replace(&self, index: u64) -> bool {
-        self.waiting.iter().any(|(number, from)| *number > self.staged && *from <= index)
-    }
-
-    /// Records that the next queued entry or reset was moved into a disk write. Returns whether the
-    /// entry at `index` will be replaced by an item that is still queued.
-    fn stage(&mut self, index: u64) -> Fate {
-        self.staged += 1;
-        while self.waiting.front().is_some_and(|(number, _)| *number <= self.staged) {
-            self.waiting.pop_front();
-        }
-        if self.will_replace(index) { Fate::IsReplaced } else { Fate::Stays }
-    }
-}
-
 /// The write side of the log.
 pub(crate) struct Log {
     options: Options,
@@ -201,6 +138,11 @@ pub(crate) struct Log {
     committed_at_us: u64,
     /// The highest index in a commit mark so far.
     marked_committed: u64,
+    /// Whether each change of the log start is written at once, in a start mark.
+    marks_start: bool,
+    /// The newest log start that a start mark or a segment header records, and a frame that is
+    /// durable once that record is.
+    marked_start: (u64, u64),
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
     pace: Pace,
@@ -262,6 +204,8 @@ impl Log {
             data_seq,
             committed,
             marked_committed: committed,
+            marks_start: false,
+            marked_start: (recovered.recorded_start, last_seq),
             in_flight: VecDeque::new(),
             committed_at_us: 0,
             idle_since_us: 0,
@@ -286,6 +230,11 @@ impl Log {
     /// See [`LogIndex::index_deferred`].
     pub(crate) fn index_deferred(&mut self, run: &FrameRun, scan: &Scan) -> Vec<Damage> {
         self.index.index_deferred(run, scan)
+    }
+
+    /// See [`LogIndex::split_deferred`].
+    pub(crate) fn split_deferred(&mut self, run: &FrameRun, halves: (FrameRun, FrameRun)) {
+        self.index.split_deferred(run, halves);
     }
 
     pub(crate) fn recent(&self) -> RwLockReadGuard<'_, RecentFrames> {
@@ -322,6 +271,12 @@ impl Log {
     /// cached, because later writes may replace durable entries.
     pub(crate) fn durable(&self) -> Position {
         self.index.last_upto_frame(self.durable_seq)
+    }
+
+    /// Returns the index of the last durable entry that no queued entry or truncation removes.
+    pub(crate) fn durable_index_kept(&self) -> u64 {
+        let kept = self.replacements.first_replaced().map_or(u64::MAX, |index| index - 1);
+        self.durable().index.min(kept)
     }
 
     pub(crate) fn durable_seq(&self) -> u64 {
@@ -388,6 +343,16 @@ impl Log {
         sealed * self.options.slot_bytes + open.map_or(0, |open| open.end)
     }
 
+    /// Returns whether the frames in the log's segments take at least `bytes`.
+    pub(crate) fn holds(&self, bytes: u64) -> bool {
+        let segments = self.writer.segment().into_iter().chain(self.chain.iter().rev().copied());
+        let mut held = 0;
+        segments.into_iter().any(|segment| {
+            held += segment.end;
+            held >= bytes
+        })
+    }
+
     /// Returns about how many bytes of segments hold the entries after `index`.
     pub(crate) fn bytes_after_entry(&self, index: u64) -> u64 {
         let Some(extent) = self.index.extent_after(index) else { return 0 };
@@ -420,6 +385,11 @@ impl Log {
         self.in_flight.is_empty() && !self.queue.is_empty() && !self.has_room(needed)
     }
 
+    /// Returns whether the next frame must open a segment.
+    pub(crate) fn needs_segment(&self) -> bool {
+        !self.has_room(BLOCK_BYTES) || self.waits_for_slot()
+    }
+
     /// Returns what the log needs its next file for. This decides whether the log may take one of
     /// the reserved files, which are kept for hard states and resets. The queue is written in
     /// order, so entries queued ahead of such an item may use a reserved file too.
@@ -446,11 +416,12 @@ impl Log {
     /// Queues a write.
     ///
     /// Requires:
+    /// - The `batches` are ascending ranges of the entries, and each fits the largest frame.
     /// - The entries are consecutive and within the size limit, and extend the log or replace a
     ///   suffix after the log start.
     /// - Each repair is for a corrupt entry, has that entry's term, and is not replaced by a queued
     ///   item.
-    pub(crate) fn append(&mut self, append: Append) {
+    pub(crate) fn append(&mut self, append: Append, batches: &[AtomicBatch]) {
         let Append { write, hard_state, reset, repairs, entries } = append;
         if let Some(hard_state) = hard_state
             && hard_state != self.queued_hard_state
@@ -470,10 +441,43 @@ impl Log {
         for entry in repairs {
             self.append_repair(entry);
         }
+        let mut batches = batches.iter().peekable();
         for entry in entries {
+            if let Some(batch) = batches.next_if(|batch| batch.first == entry.index) {
+                assert!(self.options.fits_frame(batch.count, batch.bytes));
+                self.queue.push_back(Queued::Batch(*batch));
+            }
             self.append_entry(entry);
         }
+        assert!(batches.next().is_none());
         self.queue.push_back(Queued::End(write));
+    }
+
+    /// Queues the write with the number `write`, which removes the entries after `at`.
+    ///
+    /// Requires: `at` is the log start or a later entry, and is not the last entry.
+    pub(crate) fn truncate(&mut self, write: u64, at: Position) {
+        assert!((self.queued_start.index..self.queued_last.index).contains(&at.index));
+        self.queued_last = at;
+        self.locations.truncate_from(at.index + 1);
+        self.replacements.queue_replacing(at.index + 1);
+        self.queue.extend([Queued::Truncate(at), Queued::End(write)]);
+    }
+
+    /// Makes the log record each change of its start at once, and not only in the next segment
+    /// header.
+    pub(crate) fn mark_start(&mut self) {
+        self.marks_start = true;
+    }
+
+    /// Returns whether a start mark is still to be written.
+    pub(crate) fn lacks_start_mark(&self) -> bool {
+        self.marks_start && self.marked_start.0 < self.index.start().index
+    }
+
+    /// Returns whether the newest start mark is still in flight.
+    pub(crate) fn is_marking_start(&self) -> bool {
+        self.marked_start.1 > self.durable_seq
     }
 
     /// Queues a write of the unchanged hard state if no segment is open. It may use a reserved
@@ -580,6 +584,11 @@ impl Log {
         cache: &mut dyn FrameCache,
     ) -> Option<BuiltFrame> {
         self.skip_empty_writes(acknowledged);
+        // The mark overtakes the queue, which may be waiting for space.
+        if self.lacks_start_mark() && self.in_flight.len() < self.frames_max() {
+            let rolls = !self.has_room(BLOCK_BYTES);
+            return self.start(now_us, rolls, ready_slot, FrameKind::Note, cache);
+        }
         if self.should_start(now_us) {
             let needed = self.first_frame_bytes();
             let rolls = !self.has_room(needed + BLOCK_BYTES);
@@ -684,14 +693,10 @@ impl Log {
         }
     }
 
-    /// Returns the size of the smallest frame that holds the first queued record.
+    /// Returns the size of the smallest frame that holds the first queued record or batch.
     fn first_frame_bytes(&self) -> usize {
-        let first = self.queue.iter().find_map(|queued| match queued {
-            Queued::Entry(entry) | Queued::Repair(entry) => Some(record_bytes(entry.payload.len())),
-            Queued::Reset(_) => Some(record_bytes(0)),
-            Queued::HardState(_) | Queued::End(_) => None,
-        });
-        padded_frame_bytes(first.unwrap_or(0))
+        let first = self.queue.iter().find_map(Queued::records);
+        padded_frame_bytes(first.map_or(0, |(_, bytes)| bytes))
     }
 
     /// Returns whether a segment is open and has at least `bytes` free.
@@ -713,7 +718,7 @@ impl Log {
             }
             self.roll(ready_slot?);
         }
-        let write = self.stage();
+        let write = if kind == FrameKind::Data { self.stage() } else { None };
         Some(self.build(kind, write, now_us, cache))
     }
 
@@ -755,23 +760,25 @@ impl Log {
         let limit = self.stage_limit();
         let mut body_bytes = 0;
         let mut write = None;
+        // The number of records that this frame has accepted, including all of a batch.
+        let mut accepted = 0;
         while let Some(queued) = self.queue.front() {
-            let bytes = match queued {
-                Queued::Entry(entry) | Queued::Repair(entry) => record_bytes(entry.payload.len()),
-                Queued::Reset(_) => record_bytes(0),
-                Queued::HardState(_) | Queued::End(_) => 0,
-            };
-            let fits = padded_frame_bytes(body_bytes + bytes) <= limit
-                && self.staged.len() < RECORD_COUNT_MAX;
-            if bytes > 0 && !fits && !self.staged.is_empty() {
-                break;
+            let (count, bytes) = queued.records().unwrap_or_default();
+            if count > 0 && self.staged.len() == accepted {
+                let fits = padded_frame_bytes(body_bytes + bytes) <= limit
+                    && accepted + count <= RECORD_COUNT_MAX;
+                if !fits && accepted > 0 {
+                    break;
+                }
+                (accepted, body_bytes) = (accepted + count, body_bytes + bytes);
             }
-            body_bytes += bytes;
             self.queued_essential -= usize::from(queued.is_essential());
             match self.queue.pop_front().expect("the queue is not empty") {
                 Queued::HardState(_) if mutant::is(Mutant::HardStateLost) => {}
                 Queued::HardState(hard_state) => self.hard_state = hard_state,
                 Queued::Reset(at) => self.staged.push(Staged::Reset(at)),
+                Queued::Truncate(at) => self.staged.push(Staged::Truncate(at)),
+                Queued::Batch(_) => {}
                 Queued::Entry(entry) => {
                     self.queued_bytes -= bytes;
                     self.staged.push(Staged::Entry(entry));
@@ -817,6 +824,10 @@ impl Log {
                     self.replacements.stage(at.index);
                     self.index.reset(*at);
                 }
+                Staged::Truncate(at) => {
+                    self.replacements.stage(at.index);
+                    self.index.truncate_after(*at).expect("truncate has checked the index");
+                }
             }
         }
     }
@@ -839,6 +850,7 @@ impl Log {
             first_index: self.index.open_first_index(),
             last: self.index.last(),
             committed: self.committed,
+            start: if self.marks_start { self.index.start() } else { Position::default() },
         };
         let built = self.writer.write(content, &self.staged, cache);
         self.index.end_frame(extent);
@@ -848,6 +860,8 @@ impl Log {
         }
         if kind == FrameKind::Data {
             self.data_seq = extent.seq;
+        } else if self.lacks_start_mark() {
+            self.marked_start = (content.start.index, extent.seq);
         }
         self.count(body_bytes, extent.bytes as usize);
         self.track_in_flight(extent.seq, write, now_us);
@@ -864,7 +878,7 @@ impl Log {
     fn count(&mut self, body_bytes: usize, bytes: usize) {
         let payloads = self.staged.iter().filter_map(|record| match record {
             Staged::Entry(entry) => Some(entry.payload.len() as u64),
-            Staged::Repair(_) | Staged::Values(_) | Staged::Reset(_) => None,
+            Staged::Repair(_) | Staged::Values(_) | Staged::Reset(_) | Staged::Truncate(_) => None,
         });
         let counters = &mut self.counters;
         counters.frames += 1;

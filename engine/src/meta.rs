@@ -28,6 +28,7 @@ use crate::keyring::{KeyId, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::mutant::{self, Mutant};
 use crate::types::Meta;
 
+pub(crate) mod private;
 pub(crate) mod update;
 
 /// The maximum size of `META`, which bounds the allocation when the file is read.

@@ -127,16 +127,55 @@ pub fn open_with<D: Disk>(
     let spare = Spare::new(opening.spare()?);
     let (report, tombstones) = (opening.report, opening.tombstones);
     let recovered = recovered(created, &log, &kept, report);
-    let retained = Retained::new(kept, parts);
-    let mut slots = SlotTable::new(&files, tombstones, &options);
+    let slots = SlotTable::new(&files, tombstones, &options);
+    let parts = assemble(meta, options, log, slots, Retained::new(kept, parts));
+    Ok(Opened { engine: Engine::new(disk, dir, Parts { spare, copies, ..parts }), recovered })
+}
+
+/// Like [`open`], but modifies nothing, and returns an engine that only serves reads. The directory
+/// must exist and belong to `node`, and determines the size of the log files.
+pub(crate) fn open_read_only<D: Disk>(
+    disk: D,
+    dir_for_messages: &Path,
+    options: Options,
+    node: u64,
+) -> Result<Opened<D>, OpenError> {
+    let mut disk = Encrypted::new(Limited::new(disk, 0));
+    let (mut opening, meta) =
+        Opening::existing(&mut disk, dir_for_messages, options.keyring.as_deref())?;
+    let dir = opening.dir.clone();
+    if meta.node != node {
+        return Err(OpenError::WrongNode { dir, found: meta.node, expected: node });
+    }
+    let options = Options { slot_bytes: meta.slot_bytes, ..options }.seeded();
+    options.validate()?;
+    let files = opening.slots(&meta)?;
+    let checkpoints = opening.checkpoints(&meta, &mut DiscardSink)?;
+    let (log, _) = opening.recover(&meta, &files, &checkpoints, &options)?;
+    let corrupt = checkpoints.bad.iter().map(|(index, check)| (checkpoint_path(*index), *check));
+    let report = Report { quarantined: corrupt.collect(), ..opening.report };
+    let recovered = recovered(false, &log, &checkpoints.good, report);
+    let slots = SlotTable::new(&files, opening.tombstones, &options);
+    let parts = assemble(meta, options, log, slots, Retained::new(checkpoints.good, Vec::new()));
+    Ok(Opened { engine: Engine::new(disk, dir, Parts { is_read_only: true, ..parts }), recovered })
+}
+
+/// Builds the components of an engine that has no spare file and no cached segments.
+fn assemble(
+    meta: Meta,
+    options: Options,
+    log: RecoveredLog,
+    mut slots: SlotTable,
+    retained: Retained,
+) -> Parts {
     slots.set_blank(&log.blank);
     let cleaning = Cleaning::new(meta.log_id, &options);
     let (values_number, epoch) = (log.values_number, log.epoch + 1);
     let log = Log::new(meta.log_id, options, log);
     let values =
         ValueLog::new(meta.log_id, log.options(), values_number, epoch, &log.shared_frames());
-    let parts = Parts { meta, slots, log, values, cleaning, retained, spare, copies };
-    Ok(Opened { engine: Engine::new(disk, dir, parts), recovered })
+    let (spare, copies) = (Spare::new(None), Copies::new());
+    Parts { meta, slots, log, values, cleaning, retained, spare, copies, is_read_only: false }
 }
 
 fn recovered(

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::error::OpenError;
 use crate::format::{
-    BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, SLOT_BYTES_MAX,
-    SLOT_BYTES_MIN,
+    BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_ALIGN_BYTES, RECORD_COUNT_MAX, RECORD_HEADER_BYTES,
+    SLOT_BYTES_MAX, SLOT_BYTES_MIN,
 };
 use crate::keyring::Keyring;
 
@@ -25,10 +25,13 @@ pub enum OnDamage {
     /// which entries are affected. They count as present, but reading them fails until the caller
     /// repairs them. If the affected entries are not known exactly, reject the directory.
     HandUp,
+    /// Like [`OnDamage::HandUp`], but reject the directory if the log ends in a corrupt entry.
+    RefuseAtEnd,
 }
 
 /// Engine configuration. Only `slot_bytes` and `keyring` affect the on-disk format.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Options {
     /// The size of every slot (preallocated log file): a multiple of 1 MiB, from 1 MiB to 1 GiB.
     /// Fixed when the directory is created.
@@ -50,6 +53,9 @@ pub struct Options {
     /// The bytes of recent log writes that stay in memory: in the segment cache while it holds their
     /// segment, and otherwise in a cache of their own.
     pub tail_bytes_max: usize,
+    /// The bytes of frames that stay in memory after a read has taken only some of their entries;
+    /// 0 keeps none.
+    pub read_frames_bytes_max: usize,
     /// Limit on the total size of the value cache and the segment cache; 0 disables both.
     pub cache_bytes_max: usize,
     /// Whether to keep whole segments in memory. The caller must then call
@@ -62,6 +68,9 @@ pub struct Options {
     /// Number of free, preallocated log files to keep ready, in addition to `slots_to_free` and
     /// `slots_to_keep`; at least 1.
     pub slots_ready: usize,
+    /// Whether the free log files are preallocated as the log grows, one for each eighth of a file
+    /// that it holds. A small log then has no reserve for a full disk.
+    pub starts_small: bool,
     /// The garbage collection threshold. It applies to the log files that are retained only for
     /// their values: the collector runs while less than this percentage of their bytes is live. At
     /// most 70; 0 disables garbage collection.
@@ -122,10 +131,12 @@ impl Default for Options {
             overdue_us: 2_000,
             note_after_us: 5_000,
             tail_bytes_max: 32 << 20,
+            read_frames_bytes_max: 0,
             cache_bytes_max: 64 << 20,
             caches_segments: false,
             zero_fill_below_bytes: 32 << 10,
             slots_ready: 2,
+            starts_small: false,
             clean_below_percent: 60,
             clean_bytes_per_second: 8 << 20,
             scrub_bytes_per_second: 0,
@@ -161,6 +172,16 @@ impl Options {
     pub(crate) fn frame_limit(&self) -> usize {
         let quarter = usize::try_from(self.slot_bytes / 4).expect("a quarter of at most 1 GiB");
         quarter / BLOCK_BYTES * BLOCK_BYTES
+    }
+
+    /// Maximum size of the records in one frame, in bytes.
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        self.frame_limit() - FRAME_HEADER_BYTES
+    }
+
+    /// Whether one frame can hold `count` records of `bytes` in total.
+    pub(crate) fn fits_frame(&self, count: usize, bytes: usize) -> bool {
+        count <= RECORD_COUNT_MAX && bytes <= self.body_bytes_max()
     }
 
     /// The size in bytes at which group commit stops adding entries to a log write.

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::indexing::Indexing;
+use self::partial::PartialFrames;
+use self::seek::Seek;
 use crate::buffer::{AlignedBuf, FramePool};
 use crate::checkpoint::bytes::{
     block_body_bytes, block_count, block_file_bytes, block_offset, open_block,
@@ -39,6 +41,8 @@ use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
 mod indexing;
+mod partial;
+mod seek;
 
 /// The most that one step reads of the log or of a checkpoint's body. The frames of a segment are
 /// fetched together, along with the NOTE frames and replaced frames between them.
@@ -56,7 +60,7 @@ pub(crate) struct Context<'a> {
 }
 
 /// The read requests in progress, for entries, values and checkpoint bodies.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Reads {
     /// Read requests that are waiting for the disk. The key is the number in the disk operation's
     /// tag.
@@ -70,11 +74,14 @@ pub(crate) struct Reads {
     next: u64,
     /// The buffers of the reads whose results are copied.
     pool: FramePool,
+    partial: PartialFrames,
 }
 
 #[derive(Debug)]
 enum Read {
     Entries(EntryRead, Vec<FrameRef>),
+    /// A window in which a request for entries looks for the frame header nearest to its entry.
+    Seek(EntryRead, Box<Seek>),
     /// A part of the deferred frames that a request for entries has reached.
     Indexing(EntryRead, Box<Indexing>),
     Body(BodyRead),
@@ -97,6 +104,8 @@ struct EntryRead {
     /// Set after a read error. Each frame is then read alone, so that a bad sector fails only the
     /// entries in its frame.
     by_frames: bool,
+    /// How many steps the search for the next entry has taken in deferred frames.
+    seek_steps: u32,
 }
 
 #[derive(Debug)]
@@ -112,6 +121,13 @@ struct BodyRead {
 }
 
 impl Reads {
+    /// `partial_bytes_max` is [`crate::Options::read_frames_bytes_max`].
+    pub(crate) fn new(partial_bytes_max: usize) -> Reads {
+        let (waiting, pending, values, pool) = Default::default();
+        let partial = PartialFrames::new(partial_bytes_max);
+        Reads { waiting, pending, values, values_read: 0, next: 0, pool, partial }
+    }
+
     pub(crate) fn begin_entries(&mut self, id: u64, first: u64, last: u64, bytes_max: usize) {
         let entries = Vec::new();
         self.pending.push(EntryRead {
@@ -123,6 +139,7 @@ impl Reads {
             bytes: 0,
             generation: 0,
             by_frames: false,
+            seek_steps: 0,
         });
     }
 
@@ -234,6 +251,7 @@ impl Reads {
             Read::Entries(read, span) => {
                 self.complete_entries(read, &span, result.map(bytes_of), context);
             }
+            Read::Seek(read, seek) => self.complete_seek(read, *seek, result, context),
             Read::Indexing(read, mut indexing) => {
                 context.slots.end_read(indexing.run().slot);
                 indexing.take(result);
@@ -260,7 +278,10 @@ impl Reads {
     ) {
         context.slots.end_read(span[0].extent.slot);
         let taken = match bytes {
-            Ok((buf, count)) => read.take_span(span, &buf.as_slice()[..count], context.log.tag()),
+            Ok((buf, count)) => {
+                let bytes = &buf.as_slice()[..count];
+                read.take_span(span, bytes, context.log.tag(), &mut self.partial)
+            }
             Err(_) if span.len() > 1 => {
                 read.by_frames = true;
                 Ok(())
@@ -279,6 +300,47 @@ impl Reads {
         self.resume(read, context);
     }
 
+    /// Reads the window of `seek`. Without one, scans `run` from its start.
+    fn seek_or_scan(
+        &mut self,
+        read: EntryRead,
+        run: FrameRun,
+        seek: Option<Seek>,
+        context: &mut Context<'_>,
+    ) {
+        let Some(seek @ Seek { offset, bytes, .. }) = seek else {
+            let indexing = Box::new(Indexing::new(run, read.last, context.log.tag()));
+            return self.continue_indexing(read, indexing, context);
+        };
+        let file = context.slots.file(run.slot);
+        context.slots.begin_read(run.slot);
+        let (read, op) = (Read::Seek(read, Box::new(seek)), |buf| Op::Read { file, offset, buf });
+        self.submit(Class::CatchUp, read, context.disk, op, bytes);
+    }
+
+    fn complete_seek(
+        &mut self,
+        mut read: EntryRead,
+        seek: Seek,
+        result: io::Result<Done>,
+        context: &mut Context<'_>,
+    ) {
+        let run = seek.run;
+        context.slots.end_read(run.slot);
+        if read.is_overtaken(&run, context.log) {
+            return self.resume(read, context);
+        }
+        // A window that cannot be read has no header. A scan reports the error if it matters.
+        let split = result.ok().map(bytes_of).and_then(|(buf, count)| {
+            seek.split(&buf.as_slice()[..count], read.next(), context.log.tag())
+        });
+        let Some(halves) = split else {
+            return self.seek_or_scan(read, run, seek.earlier(), context);
+        };
+        context.log.split_deferred(&run, halves);
+        self.resume(read, context);
+    }
+
     /// Submits the next disk read of `indexing`, or else indexes its frames and resumes `read`.
     fn continue_indexing(
         &mut self,
@@ -286,16 +348,11 @@ impl Reads {
         indexing: Box<Indexing>,
         context: &mut Context<'_>,
     ) {
-        let (run, index) = (indexing.run(), context.log.index());
-        if read.generation != index.generation() {
-            read.restart(context.log);
+        let run = indexing.run();
+        if read.is_overtaken(&run, context.log) {
             return self.resume(read, context);
         }
-        if index.deferred_run(run.end.last_seq) != Some(run) {
-            // The entries were purged, or another request has indexed them.
-            return self.resume(read, context);
-        }
-        if let Some((offset, bytes)) = indexing.next_read(read.next()) {
+        if let Some((offset, bytes)) = indexing.next_read() {
             let file = context.slots.file(run.slot);
             context.slots.begin_read(run.slot);
             let (read, op) = (Read::Indexing(read, indexing), |buf| Op::Read { file, offset, buf });
@@ -308,7 +365,8 @@ impl Reads {
         let damages = context.log.index_deferred(&run, &scan);
         let error = match damages.into_iter().find(has_next) {
             None => {
-                while read.take_from_chunk(&scan, offset, &chunk, context.log).is_some() {}
+                let (log, partial) = (&*context.log, &mut self.partial);
+                while read.take_from_chunk(&scan, offset, &chunk, log, partial).is_some() {}
                 return self.resume(read, context);
             }
             Some(_) if mutant::is(Mutant::DeferredDamageIsAbsence) => {
@@ -321,14 +379,15 @@ impl Reads {
     }
 
     fn resume(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
-        match read.progress(context.log, context.reader) {
+        match read.progress(context.log, context.reader, &mut self.partial) {
             Progress::Wait => self.pending.push(read),
             Progress::Done(result) => {
                 context.events.push(Event::Entries { id: read.id, result });
             }
             Progress::Index(run) => {
-                let indexing = Box::new(Indexing::new(run, context.log.tag()));
-                self.continue_indexing(read, indexing, context);
+                let seek = Seek::new(run, read.next(), read.seek_steps);
+                read.seek_steps += 1;
+                self.seek_or_scan(read, run, seek, context);
             }
             Progress::Span(span) => {
                 let place = span[0].extent;
@@ -383,6 +442,16 @@ impl EntryRead {
         self.bytes = 0;
     }
 
+    /// Returns whether `run` has changed since the read reached it: its entries were replaced or
+    /// purged, or another request has indexed them. Restarts the read after a replacement.
+    fn is_overtaken(&mut self, run: &FrameRun, log: &Log) -> bool {
+        let is_replaced = self.generation != log.index().generation();
+        if is_replaced {
+            self.restart(log);
+        }
+        is_replaced || log.index().deferred_run(run.end.last_seq) != Some(*run)
+    }
+
     fn next(&self) -> u64 {
         self.entries.last().map_or(self.first, |entry| entry.index + 1)
     }
@@ -393,7 +462,7 @@ impl EntryRead {
         self.entries.is_empty() || (self.next() <= last && self.bytes < self.bytes_max)
     }
 
-    fn progress(&mut self, log: &Log, reader: &Reader) -> Progress {
+    fn progress(&mut self, log: &Log, reader: &Reader, partial: &mut PartialFrames) -> Progress {
         while self.wants_more(log) {
             let next = self.next();
             if next <= log.index().start().index {
@@ -410,6 +479,13 @@ impl EntryRead {
                 };
             }
             let frame = log.index().frame_of(next);
+            if frame.stored == Stored::Entries
+                && let Some((records, bytes)) = partial.find(frame.extent, &(next..=self.last))
+            {
+                let taken = self.take_records(&frame, records, bytes);
+                assert!(taken.is_ok() && self.next() > next, "a kept frame is valid");
+                continue;
+            }
             let cached = log.recent().find(frame.extent.seq).cloned();
             let Some(cached) = cached.filter(|_| frame.stored != Stored::Damaged) else {
                 let is_indexed = frame.stored != Stored::Deferred;
@@ -455,7 +531,14 @@ impl EntryRead {
     /// Collects the entries of the next frame from `chunk`, which was read at `offset` and verified
     /// by `scan`. Returns `None` if there were none. A corrupt frame is read again, which reports
     /// it.
-    fn take_from_chunk(&mut self, scan: &Scan, offset: u64, chunk: &[u8], log: &Log) -> Option<()> {
+    fn take_from_chunk(
+        &mut self,
+        scan: &Scan,
+        offset: u64,
+        chunk: &[u8],
+        log: &Log,
+        partial: &mut PartialFrames,
+    ) -> Option<()> {
         let (next, index) = (self.next(), log.index());
         let is_wanted =
             self.wants_more(log) && (index.start().index + 1..=index.last().index).contains(&next);
@@ -466,7 +549,7 @@ impl EntryRead {
             return None;
         }
         let bytes = chunk.get(usize::try_from(scanned.offset.checked_sub(offset)?).ok()?..)?;
-        let taken = self.take_records(&frame, scan.records_of(scanned), bytes);
+        let taken = self.take_verified(&frame, scan.records_of(scanned), bytes, partial);
         taken.ok().filter(|()| self.next() > next)
     }
 
@@ -476,7 +559,13 @@ impl EntryRead {
     }
 
     /// Verifies the log writes (frames) that were read from disk, and collects their entries.
-    fn take_span(&mut self, span: &[FrameRef], read: &[u8], tag: LogTag) -> Result<(), ReadError> {
+    fn take_span(
+        &mut self,
+        span: &[FrameRef],
+        read: &[u8],
+        tag: LogTag,
+        partial: &mut PartialFrames,
+    ) -> Result<(), ReadError> {
         let before = self.next();
         for frame in span {
             let start = frame.extent.offset() - span[0].extent.offset();
@@ -487,10 +576,29 @@ impl EntryRead {
             let bytes = read.get(start..end.min(read.len()));
             let bytes = bytes.ok_or_else(|| damaged(Check::Unreadable))?;
             let records = verified_records(&frame.extent, bytes, tag).map_err(damaged)?;
-            self.take_records(frame, &records, bytes)?;
+            self.take_verified(frame, &records, bytes, partial)?;
         }
         if self.next() == before {
             return Err(damaged(&span[0], (span[0].first, span[0].last), Check::Indices));
+        }
+        Ok(())
+    }
+
+    /// Like [`EntryRead::take_records`], for a frame from the disk. Keeps the frame if the read
+    /// takes some of its entries, but not all.
+    fn take_verified(
+        &mut self,
+        frame: &FrameRef,
+        records: &[Record],
+        bytes: &[u8],
+        partial: &mut PartialFrames,
+    ) -> Result<(), ReadError> {
+        let start = self.next();
+        self.take_records(frame, records, bytes)?;
+        let taken = self.next() - start;
+        if frame.stored == Stored::Entries && (1..=frame.last - frame.first).contains(&taken) {
+            partial
+                .keep(frame.extent, bytes, || live_records(records).into_iter().copied().collect());
         }
         Ok(())
     }
@@ -522,6 +630,7 @@ impl EntryRead {
             is_wanted && record.is_intact
         });
         if let Some((first, last)) = records.first().zip(records.last()) {
+            self.seek_steps = 0;
             // The payloads share one allocation, which holds neither padding nor other frames.
             let payloads = Bytes::copy_from_slice(&bytes[first.start..last.start + last.bytes]);
             for &&Record { kind, at, start, bytes, .. } in &records {
@@ -546,6 +655,7 @@ fn live_records(records: &[Record]) -> Vec<&Record> {
                 live.push(record);
             }
             RecordKind::Reset => live.clear(),
+            RecordKind::Truncate => live.retain(|before| before.at.index <= record.at.index),
             RecordKind::Repair(_) => {}
             RecordKind::Values => unreachable!("the log has no frame of values"),
         }

@@ -21,6 +21,7 @@ pub(crate) mod recent;
 mod returning;
 pub(crate) mod scan;
 pub(crate) mod slots;
+pub(crate) mod start_mark;
 mod surplus;
 pub(crate) mod walk;
 pub(crate) mod window;

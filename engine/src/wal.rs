@@ -1,4 +1,4 @@
-//! A write-ahead log with a blocking interface, for any number of threads.
+//! A write-ahead log for any number of threads and async tasks.
 //!
 //! ```
 //! # fn main() -> Result<(), engine::wal::Error> {
@@ -13,12 +13,13 @@
 //!
 //! # Guarantees
 //!
-//! - Entries are numbered from 1, without gaps.
+//! - Entries are numbered from 1, without gaps. [`Wal::first_index`] never decreases.
 //! - After a crash or a power loss, the log is a prefix of the appended entries. It contains every
-//!   entry that was appended before a successful [`Wal::sync`] began.
+//!   entry that was appended before a successful [`Wal::sync`] began, and all or nothing of each
+//!   [atomic batch](Wal::append_atomic).
 //! - A read returns only durable entries, and verifies the checksums of those from the disk.
-//! - Opening verifies the newest file and the chain of files. Older entries are verified when they
-//!   are read.
+//! - A corrupt entry fails only its own read. Opening fails if the end of the log is corrupt or
+//!   missing, or if corruption hides the order of files or a truncation.
 //! - Corruption gives [`Error::Corrupt`], and is never mistaken for the end of the log. The
 //!   exception is the last write before a crash: for about 5 ms, until a later write confirms it,
 //!   its corruption looks like a torn write. [`Wal::close`] also records the end outside the log
@@ -56,11 +57,43 @@
 //! # }
 //! ```
 //!
-//! # Threads
+//! # Notifications
+//!
+//! A [`Durable`] reports that an entry is durable. A thread waits for it, and a task of any async
+//! runtime awaits it.
+//!
+//! ```
+//! # use engine::{Wal, wal::Error};
+//! async fn write(wal: &Wal, payload: &[u8]) -> Result<u64, Error> {
+//!     let index = wal.append(payload)?;
+//!     wal.start_sync().await?;
+//!     Ok(index)
+//! }
+//!
+//! fn follow(wal: &Wal, mut next: u64) -> Result<(), Error> {
+//!     loop {
+//!         wal.when_durable(next).wait()?;
+//!         for entry in wal.entries(next..=wal.durable_index()) {
+//!             next = entry?.index + 1;
+//!         }
+//!     }
+//! }
+//! ```
+//!
+//! # A Raft log
+//!
+//! Keep the term and the vote in the [metadata](Wal::set_metadata), remove conflicting entries with
+//! [`Wal::truncate_after`], and install a leader's snapshot with [`Wal::reset`].
+//!
+//! # Threads and processes
 //!
 //! Threads that sync at the same time share one durable write (group commit). One of them makes the
 //! system call, and the others wait for it. A background thread allocates files, writes
 //! checkpoints and reads ahead, through io_uring where that is available.
+//!
+//! That thread blocks all signals except faults, and the log interrupts no other thread. A new log
+//! takes 9 descriptors, and one more for each further file and checkpoint. In a forked process,
+//! blocking calls fail with [`Error::Io`], and dropping the log does nothing.
 //!
 //! This module is a stable interface: later releases keep its names, and open its directories.
 
@@ -75,24 +108,31 @@ use bytes::Bytes;
 use self::background::Background;
 use self::cursor::Cursor;
 use self::log::SharedLog;
-use crate::disk::open::open_disk;
-use crate::disk::relay::{Relay, RelayedDisk};
+use self::read_only::ReadOnlyDisk;
+use crate::disk::relay::RelayedDisk;
 use crate::{DirLock, Identity, Report};
 
 mod background;
 mod commit;
 pub(crate) mod cursor;
 mod driver;
+mod durable;
 mod error;
 pub(crate) mod log;
 mod options;
+mod read_only;
 
+pub use self::durable::Durable;
 pub use self::error::Error;
 pub use self::options::Options;
+pub use self::read_only::ReadOnly;
 pub use crate::disk::open::Backend;
 
+/// The maximum size of the value of [`Wal::set_metadata`]: 4,000 bytes.
+pub const METADATA_BYTES_MAX: usize = crate::meta::private::BYTES_MAX;
+
 /// The node ID in the directory of every `Wal`, which distinguishes it from that of a Raft node.
-const NODE: u64 = u64::MAX;
+pub(crate) const NODE: u64 = u64::MAX;
 
 /// A write-ahead log in one directory. See the [module documentation](self).
 ///
@@ -100,9 +140,7 @@ const NODE: u64 = u64::MAX;
 pub struct Wal {
     log: Arc<SharedLog<RelayedDisk>>,
     report: Report,
-    // The order of these fields releases the directory only after all I/O has ended.
     _background: Background,
-    _lock: DirLock,
 }
 
 /// An entry of the log.
@@ -127,7 +165,12 @@ pub struct Checkpoint {
 }
 
 /// The iterator of [`Wal::entries`]. It ends after an error.
-pub struct Entries<'a>(Cursor<'a, RelayedDisk>);
+pub struct Entries<'a>(AnyCursor<'a>);
+
+enum AnyCursor<'a> {
+    Writable(Cursor<'a, RelayedDisk>),
+    ReadOnly(Cursor<'a, ReadOnlyDisk>),
+}
 
 impl Wal {
     /// Opens the log in `dir` and recovers it, or creates both. Only one `Wal` can have a directory
@@ -139,24 +182,29 @@ impl Wal {
     /// Like [`Wal::open`], with other options than the default.
     pub fn open_with(dir: impl AsRef<Path>, options: &Options) -> Result<Wal, Error> {
         options.validate()?;
-        let (dir, engine_options) = (dir.as_ref(), options.for_engine());
-        let lock = DirLock::acquire(dir)?;
-        let (disk, _why_not_io_uring) = open_disk(dir, options.backend)?;
-        let monitor = disk.monitor(&engine_options);
-        let (relay, disk, backend) = Relay::to(disk);
-        let background = Background::start(backend, Arc::clone(&relay), monitor)?;
+        let dir = dir.as_ref();
+        let (background, disk) = Background::start(dir, options, DirLock::acquire(dir)?)?;
         let identity = Identity { node: NODE, incarnation: random(), log_id: random() };
-        let opened = crate::open(disk, dir, engine_options, identity)?;
-        let log = SharedLog::new(opened.engine, options, Some(relay), background::clock());
-        let log = Arc::new(log);
+        let opened = crate::open(disk, dir, options.for_engine(), identity)?;
+        let relay = Some(Arc::clone(&background.relay));
+        let log = Arc::new(SharedLog::new(opened.engine, options, relay, background::clock()));
         background.drive(&log);
-        Ok(Wal { log, report: opened.recovered.report, _background: background, _lock: lock })
+        Ok(Wal { log, report: opened.recovered.report, _background: background })
+    }
+
+    /// Opens an existing log for reading. The call modifies nothing, so it works on a read-only
+    /// mount, and it also opens a log whose last entry is corrupt. Of the `options`, it uses only the
+    /// keyring.
+    ///
+    /// Several readers can have a directory open, but not together with a `Wal`.
+    pub fn open_read_only(dir: impl AsRef<Path>, options: &Options) -> Result<ReadOnly, Error> {
+        ReadOnly::open(dir.as_ref(), options)
     }
 
     /// Appends an entry and returns its index. The entry is durable after the next [`Wal::sync`].
     ///
-    /// The call syncs earlier entries first if more than 4 MiB of them are waiting. After an error,
-    /// the entry is not appended.
+    /// The call blocks only to sync earlier entries if more than 4 MiB of them are waiting, and
+    /// during another thread's truncation or reset. After an error, the entry is not appended.
     pub fn append(&self, payload: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.log.append(&[payload]).map(|indices| *indices.end())
     }
@@ -170,12 +218,37 @@ impl Wal {
         self.log.append(payloads.as_ref())
     }
 
+    /// Like [`Wal::append_batch`], but a crash keeps all of the entries or none.
+    ///
+    /// The batch is one write. It can have 65,535 entries, and a quarter of
+    /// [`slot_bytes`](Options::slot_bytes) less 128 bytes. An entry takes 32 bytes and its payload,
+    /// padded to a multiple of 16.
+    pub fn append_atomic<P: AsRef<[u8]>>(
+        &self,
+        payloads: impl AsRef<[P]>,
+    ) -> Result<RangeInclusive<u64>, Error> {
+        self.log.append_atomic(payloads.as_ref())
+    }
+
     /// Waits until every entry that any thread has appended so far is durable.
     ///
     /// After [`Error::Full`], the entries stay queued. Take a checkpoint at [`Wal::durable_index`],
     /// trim the log, and sync again.
     pub fn sync(&self) -> Result<(), Error> {
         self.log.sync()
+    }
+
+    /// Like [`Wal::sync`], but returns at once. The sync continues if the result is dropped.
+    pub fn start_sync(&self) -> Durable {
+        self.log.start_sync()
+    }
+
+    /// Returns a notification that [`Wal::durable_index`] has reached `index`. The call starts no
+    /// sync, and the entry need not exist yet.
+    ///
+    /// The notification fails only if the log stops or is closed.
+    pub fn when_durable(&self, index: u64) -> Durable {
+        self.log.when_durable(index)
     }
 
     /// Returns the payload of one entry. If the entry is not durable yet, this syncs first.
@@ -187,9 +260,10 @@ impl Wal {
     /// are synced first.
     ///
     /// The iterator ends at the entry that is the last at the time of this call. A range without a
-    /// start begins at [`Wal::first_index`]; a start before that gives [`Error::Trimmed`].
+    /// start begins at [`Wal::first_index`]; a start before that gives [`Error::Trimmed`]. An
+    /// entry that is truncated before the iterator reaches it gives [`Error::Beyond`].
     pub fn entries(&self, range: impl RangeBounds<u64>) -> Entries<'_> {
-        Entries(Cursor::new(&self.log, range))
+        Entries(AnyCursor::Writable(Cursor::new(&self.log, range)))
     }
 
     /// Returns the index of the oldest stored entry, or of the next entry if the log is empty.
@@ -222,14 +296,47 @@ impl Wal {
         self.log.last_checkpoint()
     }
 
-    /// Discards all entries that the newest checkpoint contains, and the checkpoint before it. This
-    /// makes room in a full log, but leaves the newest checkpoint without a fallback.
+    /// Durably discards all entries that the newest checkpoint contains, and the checkpoint before
+    /// it. This makes room in a full log, but leaves the newest checkpoint without a fallback.
     ///
     /// The log keeps the freed files that a steady load would need again, and returns the others to
-    /// the file system. After a restart, discarded entries can reappear until their file is reused
-    /// or returned, so start a replay after the last checkpoint.
+    /// the file system.
     pub fn trim(&self) -> Result<(), Error> {
         self.log.trim()
+    }
+
+    /// Syncs, and then durably removes the entries after `last`. The next entry gets the index
+    /// `last + 1`. The call does nothing if there are no such entries, and fails if a checkpoint
+    /// contains one of them.
+    ///
+    /// After [`Error::Full`] or [`Error::Io`], the entries may be removed but not durably; repeat the
+    /// call. Release 0.1.5 cannot open a log that has been truncated.
+    pub fn truncate_after(&self, last: u64) -> Result<(), Error> {
+        self.log.truncate_after(last)
+    }
+
+    /// Durably replaces all entries and checkpoints with a checkpoint of `state` at `index`, which
+    /// may be beyond the last entry. The next entry gets the index `index + 1`.
+    ///
+    /// An error or a crash leaves either the new log, or the old one, possibly without its entries
+    /// from `index` on. The call can be repeated: if the newest checkpoint is already at `index`, its
+    /// state stays. An earlier `index` gives [`Error::StaleCheckpoint`].
+    pub fn reset(&self, index: u64, state: &[u8]) -> Result<(), Error> {
+        self.log.reset(index, state)
+    }
+
+    /// Atomically and durably replaces the metadata: one value of up to [`METADATA_BYTES_MAX`] bytes
+    /// that no other call changes, such as a vote or a consumer's position.
+    ///
+    /// The call takes two flushes, and also works on a full log. It syncs no entries, so sync first if
+    /// the value refers to any.
+    pub fn set_metadata(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.log.set_metadata(value.as_ref())
+    }
+
+    /// Returns the value of the last [`Wal::set_metadata`]. It is empty in a new log.
+    pub fn metadata(&self) -> Vec<u8> {
+        self.log.metadata()
     }
 
     /// Returns what recovery found when the log was opened, such as a torn write that it truncated,
@@ -246,10 +353,14 @@ impl Wal {
 
 impl Drop for Wal {
     fn drop(&mut self) {
+        if self.log.check_process().is_err() {
+            return;
+        }
         // A panic may have left the log inconsistent, and the next open recovers as after a crash.
         if !std::thread::panicking() {
             drop(self.log.finish());
         }
+        self.log.stop(Error::Closed);
     }
 }
 
@@ -263,7 +374,10 @@ impl Iterator for Entries<'_> {
     type Item = Result<Entry, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.next()
+        match &mut self.0 {
+            AnyCursor::Writable(cursor) => cursor.next(),
+            AnyCursor::ReadOnly(cursor) => cursor.next(),
+        }
     }
 }
 

@@ -212,6 +212,16 @@ impl Spare {
         Ok(true)
     }
 
+    /// Like [`Spare::shrink`], but does not block. The file counts as
+    /// [growing](Spare::is_growing) until the space is free.
+    pub(crate) fn begin_shrink(&mut self, bytes: u64, disk: &mut dyn Disk) -> bool {
+        let State::Ready(from @ SpareFile { bytes: 1.., .. }) = self.state else { return false };
+        let bytes = from.bytes.saturating_sub(bytes);
+        self.state = State::Growing { from, bytes };
+        submit(disk, Op::Allocate { file: from.file, bytes });
+        true
+    }
+
     /// Whether the file is missing or smaller than needed.
     pub(crate) fn is_too_small(&self) -> bool {
         match self.state {
@@ -344,7 +354,7 @@ impl Spare {
             (State::Creating, Err(_)) if is_full => self.state = State::Missing,
             (State::Growing { from, .. }, Err(_)) if is_full => self.state = State::Ready(from),
             (State::Growing { from, bytes }, Ok(_)) => {
-                self.failure = None;
+                self.failure.take_if(|_| bytes >= from.bytes);
                 self.state = State::Ready(SpareFile { file: from.file, bytes });
             }
             (_, Ok(_)) => unreachable!("one step is in progress, and opening is the first"),

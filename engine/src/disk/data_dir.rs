@@ -46,7 +46,7 @@ pub enum PageCache {
 /// An open data directory.
 #[derive(Debug)]
 pub(super) struct DataDir {
-    pub(super) root: OwnedFd,
+    pub(super) root: Arc<OwnedFd>,
     direct: bool,
     device: u64,
     file_system: FileSystem,
@@ -80,8 +80,8 @@ impl DataDir {
         let direct = cache == PageCache::Avoid
             && !file_system.direct_writes_outlive_process()
             && accepts_direct_writes(&root, file_system.durable_by())?;
-        Ok(DataDir {
-            root,
+        let opened = DataDir {
+            root: Arc::new(root),
             direct,
             device,
             file_system,
@@ -93,7 +93,9 @@ impl DataDir {
             is_missing_files: AtomicBool::new(false),
             log_shortage: LastShortage::new(),
             other_shortage: LastShortage::new(),
-        })
+        };
+        opened.keep_directory(dir_name(""), Arc::clone(&opened.root))?;
+        Ok(opened)
     }
 
     pub(super) fn health(&self) -> Health {
@@ -173,9 +175,10 @@ impl DataDir {
         if parent(path) == SLOT_DIR { &self.log_shortage } else { &self.other_shortage }
     }
 
+    /// The first log file is always allowed, because the caller has decided to open the directory.
     fn has_descriptor_for_log(&self) -> bool {
         let count = self.expected.slots_count();
-        count < self.log_files.count_max(count)
+        count == 0 || count < self.log_files.count_max(count)
     }
 
     /// Records that `fd` is about to be closed.
@@ -191,9 +194,13 @@ impl DataDir {
     }
 
     /// Keeps the directory `name` open as `fd`.
-    pub(super) fn keep_directory(&self, name: &str, fd: OwnedFd) -> io::Result<Arc<OwnedFd>> {
+    pub(super) fn keep_directory(
+        &self,
+        name: &str,
+        fd: impl Into<Arc<OwnedFd>>,
+    ) -> io::Result<Arc<OwnedFd>> {
+        let fd = fd.into();
         self.opened(name, &fd)?;
-        let fd = Arc::new(fd);
         self.directories.lock().insert(name.to_owned(), Arc::clone(&fd));
         Ok(fd)
     }

@@ -11,7 +11,11 @@ use rustix::process::{Resource, getrlimit};
 /// checkpoints and the application.
 const LEFT_DEFAULT_MIN: u64 = 64;
 
-/// The number of log files in all open directories of this process.
+/// The descriptors of a directory apart from its log files and checkpoints: two locks, three
+/// directories, the spare file, the ring and its eventfd.
+const DIRECTORY_DESCRIPTORS: u64 = 8;
+
+/// The descriptors of all open directories of this process.
 static PROCESS_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// The log files of one directory.
@@ -30,7 +34,7 @@ impl LogFiles {
 
     /// Records that the directory has `count` log files, and returns how many it may have.
     pub(super) fn count_max(&self, count: u64) -> u64 {
-        let others = self.record(count);
+        let others = self.record(count + DIRECTORY_DESCRIPTORS);
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let left = match self.left.load(Ordering::Relaxed) {
             0 => (limit / 8).max(LEFT_DEFAULT_MIN).min(limit / 2),
@@ -39,7 +43,7 @@ impl LogFiles {
         limit.saturating_sub(left).saturating_sub(others)
     }
 
-    /// Returns the number of log files in other directories.
+    /// Records this directory's `count` of descriptors, and returns that of the other directories.
     fn record(&self, count: u64) -> u64 {
         let earlier = self.count.swap(count, Ordering::Relaxed);
         // A decrease wraps around, and the wrapping addition then subtracts it.

@@ -25,6 +25,9 @@ use crate::names::{CheckpointName, checkpoint_name, slot_number};
 const SECTOR_BYTES: usize = 512;
 const BLANK_SECTOR: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
 
+/// The tweak of application data in `META`: that of a slot with a number that no slot can have.
+const META_TWEAK: u128 = (u64::MAX as u128) << 64;
+
 /// A disk that encrypts its files once it has a cipher.
 pub(crate) struct Encrypted<D> {
     disk: D,
@@ -48,6 +51,24 @@ impl<D: Disk> Encrypted<D> {
             free: Vec::new(),
             buffers: FramePool::default(),
         });
+    }
+
+    /// Encrypts application data for `META`, if the disk has a cipher.
+    ///
+    /// Requires: the length is a multiple of 16 from 16 to 4,096.
+    pub(crate) fn encrypt_meta(&mut self, plaintext: Vec<u8>) -> Vec<u8> {
+        let Some(encryption) = &mut self.encryption else { return plaintext };
+        let mut ciphertext = vec![0; plaintext.len()];
+        encryption.cipher.get_mut().encrypt(META_TWEAK, &plaintext, &mut ciphertext);
+        ciphertext
+    }
+
+    /// The inverse of [`Encrypted::encrypt_meta`]. Data of any other length stays unchanged.
+    pub(crate) fn decrypt_meta(&mut self, data: &mut [u8]) {
+        let is_unit = (16..=BLOCK_BYTES).contains(&data.len()) && data.len().is_multiple_of(16);
+        if let Some(encryption) = self.encryption.as_mut().filter(|_| is_unit) {
+            encryption.cipher.get_mut().decrypt(META_TWEAK, data);
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use rustix::fs::{Access, FlockOperation, access, fstat};
+use rustix::fs::{Access, FlockOperation, access, flock, fstat};
 
 use crate::error::OpenError;
 
@@ -33,26 +33,30 @@ mod drain;
 mod wait;
 
 pub use wait::LockWait;
+use wait::OnWait;
 
 /// An exclusive lock on a data directory.
 ///
 /// The lock is released when this value and all io_uring rings created under it are gone.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: Arc<File>,
-    _dir: File,
+    file: Arc<File>,
+    dir: File,
 }
 
 impl DirLock {
     /// Locks the directory, first creating it durably with mode 0700 if it is missing. Blocks while
     /// an exited process still has I/O in flight; see [`DirLock::acquire_with`].
+    ///
+    /// Errors: [`OpenError::Locked`] if the holder is still running after two seconds, even in
+    /// another PID namespace.
     pub fn acquire(dir: &Path) -> Result<DirLock, OpenError> {
-        DirLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
+        DirLock::acquire_as(dir, None)
     }
 
     /// Like [`DirLock::acquire`], but reports progress. An exited process holds the lock until the
-    /// device completes its I/O. During that wait, `on_wait` is called once a second and can abort
-    /// the wait.
+    /// device completes its I/O, and the call also waits for a holder in another PID namespace.
+    /// During that wait, `on_wait` is called once a second and can abort the wait.
     ///
     /// Errors: [`OpenError::Locked`] if the holder is still running after two seconds.
     /// [`OpenError::Io`] if the wait was aborted or exceeded ten minutes.
@@ -60,6 +64,20 @@ impl DirLock {
         dir: &Path,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
     ) -> Result<DirLock, OpenError> {
+        DirLock::acquire_as(dir, Some(on_wait))
+    }
+
+    /// Releases the lock, although a forked process or a closing ring may still have its files open.
+    ///
+    /// Requires: all I/O in the directory has completed.
+    pub(crate) fn release(self) {
+        // If this fails, the lock ends with the last reference to its file.
+        for file in [&self.dir, &self.file] {
+            flock(file, FlockOperation::Unlock).ok();
+        }
+    }
+
+    fn acquire_as(dir: &Path, on_wait: Option<OnWait<'_>>) -> Result<DirLock, OpenError> {
         create_dir(dir).map_err(|source| failed("create", dir, source))?;
         let path = dir.join(LOCK);
         let file = OpenOptions::new()
@@ -78,7 +96,7 @@ impl DirLock {
         drop(write_pid(&file));
         let file = Arc::new(file);
         hold(&locked_dir, &file).map_err(|source| failed("open", dir, source))?;
-        Ok(DirLock { _file: file, _dir: locked_dir })
+        Ok(DirLock { file, dir: locked_dir })
     }
 }
 
@@ -97,7 +115,7 @@ impl InspectLock {
     ///
     /// Errors: [`OpenError::Locked`] if a node has the directory open.
     pub fn acquire(dir: &Path) -> Result<InspectLock, OpenError> {
-        InspectLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
+        InspectLock::acquire_as(dir, None)
     }
 
     /// Like [`InspectLock::acquire`], with an `on_wait` callback as in [`DirLock::acquire_with`].
@@ -105,6 +123,10 @@ impl InspectLock {
         dir: &Path,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
     ) -> Result<InspectLock, OpenError> {
+        InspectLock::acquire_as(dir, Some(on_wait))
+    }
+
+    fn acquire_as(dir: &Path, on_wait: Option<OnWait<'_>>) -> Result<InspectLock, OpenError> {
         let path = dir.join(LOCK);
         let file = match File::open(&path) {
             Ok(file) => Some(file),

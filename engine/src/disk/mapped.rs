@@ -53,7 +53,7 @@ impl Window {
                     rest[..count].copy_from_slice(&bytes[..count]);
                     count
                 }
-                None => read_with_syscall(&file.fd, offset, rest)?,
+                None => read_with_syscalls(&file.fd, offset, rest)?,
             };
             if count == 0 {
                 break;
@@ -90,18 +90,23 @@ fn map(file: &OpenFile, start: u64) -> Option<Mmap> {
     Some(map)
 }
 
-fn read_with_syscall(fd: &OwnedFd, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-    loop {
-        match rustix::io::pread(fd, &mut *buf, offset) {
+/// Like [`Window::read`], without a memory map.
+pub(super) fn read_with_syscalls(fd: &OwnedFd, start: u64, buf: &mut [u8]) -> io::Result<usize> {
+    let mut read = 0;
+    while read < buf.len() {
+        let offset = start + read as u64;
+        match rustix::io::pread(fd, &mut buf[read..], offset) {
             Err(Errno::INTR) => {}
             Err(errno) => {
                 let source = io::Error::from(errno);
                 let what = format!("at byte {offset}: {source}");
                 return Err(io::Error::new(source.kind(), what));
             }
-            Ok(count) => return Ok(count),
+            Ok(0) => break,
+            Ok(count) => read += count,
         }
     }
+    Ok(read)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! A read-only backend for offline inspection of a data directory.
 //!
-//! Every operation completes during submission, and reads use a memory map, so no threads or ring
-//! are needed. Syncs succeed without doing anything.
+//! Every operation completes during submission, so no threads or ring are needed. Syncs succeed
+//! without doing anything.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,32 +12,40 @@ use std::time::Duration;
 use rustix::fs::{self, Mode, OFlags};
 
 use super::data_dir::{self, DataDir, PageCache};
-use super::mapped::{OpenFile, Window};
+use super::mapped::{OpenFile, Window, read_with_syscalls};
 use super::{Class, Completion, Disk, Done, FileId, Op, OpenMode, Tag, Wake, path};
 use crate::buffer::AlignedBuf;
 
-/// A [`Disk`] that serves reads and rejects all modifications.
-pub struct OfflineDisk {
+/// A [`Disk`] that serves reads and rejects all modifications. `F` observes the reads.
+pub struct OfflineDisk<F = Box<dyn FnMut(u64)>> {
     dir: DataDir,
     files: BTreeMap<FileId, OpenFile>,
-    window: Window,
+    /// `None` if reads are scattered, so that a memory map would read far more than they need.
+    window: Option<Window>,
     opened: u32,
     completions: Vec<Completion>,
-    on_read: Box<dyn FnMut(u64)>,
+    on_read: F,
 }
 
 impl OfflineDisk {
     /// Opens the data directory, which must exist. `on_read` receives the byte count of each read,
     /// for a progress bar.
     pub fn open(dir: &Path, on_read: impl FnMut(u64) + 'static) -> io::Result<OfflineDisk> {
-        Ok(OfflineDisk {
-            dir: DataDir::open(dir, PageCache::Use)?,
-            files: BTreeMap::new(),
-            window: Window::default(),
-            opened: 0,
-            completions: Vec::new(),
-            on_read: Box::new(on_read),
-        })
+        OfflineDisk::with(dir, Some(Window::default()), Box::new(on_read))
+    }
+}
+
+impl OfflineDisk<fn(u64)> {
+    /// Opens the data directory for scattered reads, from any thread.
+    pub(crate) fn for_lookups(dir: &Path) -> io::Result<OfflineDisk<fn(u64)>> {
+        OfflineDisk::with(dir, None, drop)
+    }
+}
+
+impl<F: FnMut(u64)> OfflineDisk<F> {
+    fn with(dir: &Path, window: Option<Window>, on_read: F) -> io::Result<OfflineDisk<F>> {
+        let (dir, files) = (DataDir::open(dir, PageCache::Use)?, BTreeMap::new());
+        Ok(OfflineDisk { dir, files, window, opened: 0, completions: Vec::new(), on_read })
     }
 
     fn run(&mut self, op: Op) -> io::Result<Done> {
@@ -70,6 +78,9 @@ impl OfflineDisk {
         // Drop cached pages: data that an earlier process wrote may never have reached the device
         // (pitfall P5).
         fs::fadvise(&fd, 0, None, fs::Advice::DontNeed)?;
+        if self.window.is_none() {
+            fs::fadvise(&fd, 0, None, fs::Advice::Random)?;
+        }
         self.opened += 1;
         let file = FileId(self.opened);
         self.files.insert(file, OpenFile { id: file, fd, bytes });
@@ -78,13 +89,16 @@ impl OfflineDisk {
 
     fn read(&mut self, file: FileId, offset: u64, mut buf: AlignedBuf) -> io::Result<Done> {
         let file = self.files.get(&file).ok_or_else(|| data_dir::not_open(file))?;
-        let read = self.window.read(file, offset, buf.as_mut_slice())?;
+        let read = match &mut self.window {
+            Some(window) => window.read(file, offset, buf.as_mut_slice())?,
+            None => read_with_syscalls(&file.fd, offset, buf.as_mut_slice())?,
+        };
         (self.on_read)(read as u64);
         Ok(Done::Read { buf, read })
     }
 }
 
-impl Disk for OfflineDisk {
+impl<F: FnMut(u64)> Disk for OfflineDisk<F> {
     fn submit(&mut self, _: Class, tag: Tag, op: Op) {
         let result = self.run(op);
         self.completions.push(Completion { tag, result });

@@ -20,8 +20,7 @@ use parking_lot::{Condvar, Mutex};
 use super::data_dir::{self, DataDir};
 use super::open::AnyDisk;
 use super::transfer::{self, Descriptor};
-use super::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake, WriteBuf, WriteSync};
-use crate::buffer::AlignedBuf;
+use super::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake, WriteSync};
 
 /// The queues between the threads that submit operations and the backend's thread.
 pub(crate) struct Relay {
@@ -37,22 +36,27 @@ struct Queues {
     submitted: Vec<(Class, Tag, Op)>,
     completed: Vec<Completion>,
     files: BTreeMap<FileId, Arc<dyn Descriptor>>,
-    is_claiming: bool,
+    claim: Claim,
     claimed: Option<Call>,
     is_woken: bool,
 }
 
-/// An operation that the claiming thread must pass to [`Relay::run`].
-pub(crate) struct Call {
-    tag: Tag,
-    file: Arc<dyn Descriptor>,
-    offset: u64,
-    data: Data,
+/// The kind of operation that a thread is about to wait for. It runs no other kind, so that a sync
+/// never waits for a read.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) enum Claim {
+    #[default]
+    Nothing,
+    LogWrite,
+    Read,
 }
 
-enum Data {
-    Write(WriteBuf),
-    Read(AlignedBuf),
+/// An operation that the claiming thread must pass to [`Relay::run`] or [`Relay::pass_on`].
+pub(crate) struct Call {
+    class: Class,
+    tag: Tag,
+    op: Op,
+    file: Arc<dyn Descriptor>,
 }
 
 /// The end of a relay that the engine uses.
@@ -64,6 +68,7 @@ pub(crate) struct Backend {
     relay: Arc<Relay>,
     submitted: Vec<(Class, Tag, Op)>,
     completed: Vec<Completion>,
+    in_flight: usize,
 }
 
 impl Relay {
@@ -77,32 +82,43 @@ impl Relay {
             completion_arrived: Condvar::new(),
         });
         let (submitted, completed) = Default::default();
-        let backend = Backend { disk, relay: Arc::clone(&relay), submitted, completed };
+        let backend =
+            Backend { disk, relay: Arc::clone(&relay), submitted, completed, in_flight: 0 };
         (Arc::clone(&relay), RelayedDisk(relay), backend)
     }
 
-    /// Runs `submit`, and returns the first log write or read that it has submitted.
+    /// Runs `submit`, and returns the first operation of the kind `claim` that it has submitted.
     ///
     /// Requires: no other thread submits an operation meanwhile.
-    pub(crate) fn claiming(&self, submit: impl FnOnce()) -> Option<Call> {
-        self.queues.lock().is_claiming = true;
+    pub(crate) fn claiming(&self, claim: Claim, submit: impl FnOnce()) -> Option<Call> {
+        self.queues.lock().claim = claim;
         submit();
         let mut queues = self.queues.lock();
-        queues.is_claiming = false;
+        queues.claim = Claim::Nothing;
         queues.claimed.take()
     }
 
     /// Runs a claimed operation on this thread. The next [`Disk::poll`] returns its completion.
     pub(crate) fn run(&self, call: Call) {
-        let Call { tag, file, offset, data } = call;
-        let result = match data {
-            Data::Write(buf) => {
-                transfer::write(&self.dir, &*file, offset, buf.as_slice(), WriteSync::Durable)
-            }
-            Data::Read(buf) => transfer::read(&*file, offset, buf, Class::Commit.read_bytes_max()),
+        let Call { tag, op, file, .. } = call;
+        let result = if let Op::Read { offset, buf, .. } = op {
+            transfer::read(&*file, offset, buf, Class::Commit.read_bytes_max())
+        } else {
+            let Op::Write { offset, buf, sync, .. } = op else {
+                unreachable!("only reads and writes are claimed")
+            };
+            transfer::write(&self.dir, &*file, offset, buf.as_slice(), sync)
         };
         drop(file);
         self.queues.lock().completed.push(Completion { tag, result });
+    }
+
+    /// Leaves a claimed operation to the backend after all.
+    pub(crate) fn pass_on(&self, call: Call) {
+        let Call { class, tag, op, file } = call;
+        drop(file);
+        self.queues.lock().submitted.push((class, tag, op));
+        self.wake_backend();
     }
 
     /// Ends the current or next [`Backend::wait`].
@@ -114,20 +130,13 @@ impl Relay {
 impl Queues {
     /// Keeps `op` for the claiming thread, or returns it if the backend must run it.
     fn claim(&mut self, class: Class, tag: Tag, op: Op) -> Option<Op> {
-        let is_free = self.is_claiming && self.claimed.is_none();
-        let is_claimable = |file| is_free && self.files.contains_key(&file);
-        let (file, offset, data) = match (class, op) {
-            (Class::Commit, Op::Write { file, offset, buf, sync: WriteSync::Durable })
-                if is_claimable(file) =>
-            {
-                (file, offset, Data::Write(buf))
-            }
-            (Class::CatchUp, Op::Read { file, offset, buf }) if is_claimable(file) => {
-                (file, offset, Data::Read(buf))
-            }
-            (_, op) => return Some(op),
+        let file = match (self.claim, class, &op) {
+            (Claim::LogWrite, Class::Commit, Op::Write { file, sync: WriteSync::Durable, .. })
+            | (Claim::Read, Class::CatchUp, Op::Read { file, .. }) => self.files.get(file),
+            _ => None,
         };
-        self.claimed = Some(Call { tag, file: Arc::clone(&self.files[&file]), offset, data });
+        let Some(file) = file.filter(|_| self.claimed.is_none()).cloned() else { return Some(op) };
+        self.claimed = Some(Call { class, tag, op, file });
         None
     }
 }
@@ -195,10 +204,16 @@ impl Disk for RelayedDisk {
 }
 
 impl Backend {
+    /// Whether every operation that the backend has started is complete.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight == 0
+    }
+
     /// Starts the submitted operations, waits until one completes, the backend is woken or
     /// `timeout` expires, and passes the completions on.
     pub(crate) fn wait(&mut self, timeout: Duration) {
         mem::swap(&mut self.submitted, &mut self.relay.queues.lock().submitted);
+        self.in_flight += self.submitted.len();
         for (class, tag, op) in self.submitted.drain(..) {
             self.disk.submit(class, tag, op);
         }
@@ -207,6 +222,7 @@ impl Backend {
         if self.completed.is_empty() {
             return;
         }
+        self.in_flight -= self.completed.len();
         let mut queues = self.relay.queues.lock();
         for completion in self.completed.drain(..) {
             if let Ok(Done::Opened { file, .. }) = completion.result {

@@ -137,7 +137,8 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn lacks_slots(&self) -> bool {
         let is_low = self.spare.is_low_for_overwrites() || self.health().is_low_for_overwrites;
         let is_at_end = self.gauge.is_in_raft_reserve(self.log.open_bytes_left());
-        let wanted = self.slots.reserve() + usize::from(is_at_end);
+        let reserve = self.slots.reserve().min(self.slots.count().saturating_sub(1));
+        let wanted = reserve + usize::from(is_at_end);
         is_low || (self.slots.is_starved() && self.slots.ready_count() < wanted)
     }
 
@@ -272,12 +273,23 @@ impl<D: Disk> Engine<D> {
 
     /// Whether a new slot would leave the space that checkpoints and overwrites need.
     pub(super) fn allows_new_slots(&self) -> bool {
-        self.spare.allows_new_slots() && !self.health().is_low_for_overwrites
+        self.spare.allows_new_slots() && !self.health().is_low_for_overwrites && self.has_grown()
     }
 
-    /// Whether a deletion is in progress or due, whose space the spare file should wait for.
+    /// Whether the log is large enough for another free slot; see [`crate::Options::starts_small`].
+    fn has_grown(&self) -> bool {
+        let bytes = (self.slots.ready_count() as u64 + 1) * (self.meta.slot_bytes / 8);
+        !self.log.options().starts_small
+            || self.slots.has_failed()
+            || self.log.holds(bytes)
+            || self.log.needs_segment() && self.slots.ready_for(Purpose::Entries).is_none()
+    }
+
+    /// Whether the spare file must wait: for the space of a deletion that is in progress or due, or
+    /// for a change of `META` that may borrow from it.
     pub(super) fn is_freeing_space(&self) -> bool {
         self.retained.is_removing()
+            || self.meta_updates.is_changing()
             || self.spare.lack() == Some(Lack::Margin)
                 && (self.slots.is_returning() || self.has_surplus())
     }

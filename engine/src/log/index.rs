@@ -125,6 +125,21 @@ impl LogIndex {
         Ok(())
     }
 
+    /// Applies a TRUNCATE record, which makes `at` the last entry. If `at` is below the log start,
+    /// the log restarts there. That case occurs only during recovery.
+    pub(crate) fn truncate_after(&mut self, at: Position) -> Result<(), Check> {
+        if at.index >= self.last.index {
+            return Err(Check::Indices);
+        }
+        if at.index <= self.start.index {
+            self.clear(at);
+        } else {
+            self.truncate_from(at.index + 1);
+        }
+        (self.last, self.open_replaces) = (at, true);
+        Ok(())
+    }
+
     /// Applies a RESET record: drops every entry and continues the log after `at`.
     pub(crate) fn reset(&mut self, at: Position) {
         self.clear(at);

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::damage::{Check, Damage, Hole, HoleFate, Proof, TornTail};
+use crate::damage::{Check, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
 use crate::error::OpenError;
 use crate::format::{BLOCK_BYTES, SEGMENT_HEADER_BYTES, TERM_UNKNOWN, slot_path};
 use crate::log::index::LogIndex;
@@ -110,6 +110,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) watermark_seq: u64,
     /// The highest index in a commit mark of the recovered frames.
     pub(crate) committed: u64,
+    /// The index of the log start that the newest segment records, in its header or a start mark.
+    pub(crate) recorded_start: u64,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
     /// The highest segment number among the value segments. Value segments store values outside the
@@ -234,10 +236,15 @@ fn recover_attempt(
     }
     recovery.scan_deferred_if_damaged(&mut segments)?;
     let log = recovery.replay(&segments, newest)?;
-    match log.index.faulty().into_iter().next() {
-        Some(faulty)
-            if input.on_damage == OnDamage::Refuse && !mutant::is(Mutant::FaultyOpened) =>
-        {
+    let is_refused = |faulty: &FaultyRange| match input.on_damage {
+        OnDamage::Refuse => true,
+        OnDamage::RefuseAtEnd => {
+            faulty.last == log.index.last().index && faulty.hole.last_seq >= log.data_seq
+        }
+        OnDamage::HandUp => false,
+    };
+    match log.index.faulty().into_iter().find(is_refused) {
+        Some(faulty) if !mutant::is(Mutant::FaultyOpened) => {
             let (dir, damage) = (input.dir.to_owned(), Box::new(faulty.hole.damage));
             Err(OpenError::Damaged { dir, damage })
         }
@@ -264,6 +271,8 @@ struct Recovery<'a> {
     suspect: Option<(u32, u64)>,
     /// The scanned entries of kind [`RecoveryInput::marked_kind`], with their payload locations.
     marked: Vec<(Location, Entry)>,
+    /// The log start that the newest segment records, in its header or a start mark.
+    recorded_start: Position,
     /// See [`crate::Report::lost_segment`].
     lost_segment: Option<u64>,
     /// Whether no slot has a valid header for `lost_segment`, and its slot may have been returned.
@@ -315,6 +324,7 @@ impl<'a> Recovery<'a> {
             unreadable: Vec::new(),
             suspect,
             marked: Vec::new(),
+            recorded_start: Position::default(),
             lost_segment: None,
             is_lost_segment_returned: false,
         }
@@ -374,7 +384,9 @@ impl<'a> Recovery<'a> {
         segments: &mut VecDeque<Scanned>,
     ) -> Result<(), OpenError> {
         self.lost_segment = None;
-        let log_start = self.log_start(Some(newest));
+        let marked = segments.back().map(|it| it.scan.marked_start()).unwrap_or_default();
+        self.recorded_start = newest.log_start.max(marked);
+        let log_start = self.log_start();
         let mut may_be_released = segments.iter().any(|it| self.reaches_sole_checkpoint(it));
         while let Some(oldest) = segments.front()
             && !oldest.covers(log_start)
@@ -417,8 +429,8 @@ impl<'a> Recovery<'a> {
 
     /// Returns the log start: only the entries after this position are still needed. The earlier
     /// entries were either dropped by a reset, or are no longer needed by any retained checkpoint.
-    fn log_start(&self, newest: Option<SegmentHeader>) -> Position {
-        let stated = newest.map(|header| header.log_start).unwrap_or_default();
+    fn log_start(&self) -> Position {
+        let stated = self.recorded_start;
         match self.input.checkpoints {
             [_, older] if older.keeps_after.index > stated.index => older.keeps_after,
             [only] if self.lost_segment.is_some() => only.keeps_after,
@@ -585,6 +597,7 @@ impl<'a> Recovery<'a> {
             data_seq: 0,
             watermark_seq: 0,
             committed: 0,
+            recorded_start: self.recorded_start.index,
             prev: newest.map(|header| header.prev).unwrap_or_default(),
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
@@ -604,7 +617,7 @@ impl<'a> Recovery<'a> {
         for segment in segments {
             self.replay_segment(segment, &mut log)?;
         }
-        self.resolve_start(&mut log, newest)?;
+        self.resolve_start(&mut log)?;
         for (hole, fate) in &mut log.holes {
             *fate = log.index.hole_repair_state(hole.last_seq);
         }
@@ -680,13 +693,9 @@ impl<'a> Recovery<'a> {
     }
 
     /// Sets the log start, and checks that the newest checkpoint and the log connect without a gap.
-    fn resolve_start(
-        &self,
-        log: &mut RecoveredLog,
-        newest: Option<SegmentHeader>,
-    ) -> Result<(), OpenError> {
+    fn resolve_start(&self, log: &mut RecoveredLog) -> Result<(), OpenError> {
         let checkpoint = self.input.checkpoints.first().copied();
-        let log_start = self.log_start(newest);
+        let log_start = self.log_start();
         let stored = log.index.start().index..=log.index.last().index;
         // If the log starts at a peer's checkpoint, purging would replace the log's own term there,
         // and so hide a conflict (pitfall P32).
@@ -747,6 +756,7 @@ impl Scanned {
             || self.scan.records().iter().any(|record| match record.kind {
                 RecordKind::Entry(_) => record.at.index <= log_start.index + 1,
                 RecordKind::Reset => true,
+                RecordKind::Truncate => record.at.index <= log_start.index,
                 RecordKind::Repair(_) | RecordKind::Values => false,
             })
     }
@@ -785,6 +795,10 @@ fn replay_record(
             }
         }
         RecordKind::Reset => index.reset(record.at),
+        RecordKind::Truncate => {
+            index.truncate_after(record.at)?;
+            locations.truncate_from(record.at.index + 1);
+        }
         RecordKind::Values => unreachable!("the log has no VALUES frames"),
     }
     Ok(())

@@ -407,6 +407,7 @@ fn record_view_of<'a>(frame_offset: u64, record: &Record, bytes: &'a [u8]) -> Re
         RecordKind::Entry(kind) => ("entry", kind),
         RecordKind::Repair(kind) => ("repair", kind),
         RecordKind::Reset => ("reset", 0),
+        RecordKind::Truncate => ("truncate", 0),
         RecordKind::Values => ("values", 0),
     };
     let payload = &bytes[start..start + record.bytes];

@@ -1,5 +1,6 @@
 //! Reads a run of frames that recovery has deferred, so that the log can index them. The run is
-//! read in chunks up to the requested entry. Each chunk starts at a frame, and is scanned in place.
+//! read in chunks, until it can be split after valid frames. Each chunk starts at a frame, and is
+//! scanned in place.
 
 use std::io;
 
@@ -11,8 +12,9 @@ use crate::segment::chunk::ChunkRead;
 use crate::segment::frame::{FrameHeader, LogTag};
 use crate::segment::scan::{FrameRun, Scan, Scanner};
 
-/// The size of one disk read, unless a frame is larger.
-const CHUNK_BYTES: u64 = 1 << 20;
+/// The bounds on the size of one disk read, unless a frame is larger.
+pub(super) const CHUNK_BYTES_MIN: u64 = 256 << 10;
+pub(super) const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
 /// A scan of deferred frames that is in progress.
 #[derive(Debug)]
@@ -26,8 +28,11 @@ pub(super) struct Indexing {
 }
 
 impl Indexing {
-    pub(super) fn new(run: FrameRun, tag: LogTag) -> Indexing {
-        let (scanner, chunk) = (Scanner::of_run(&run, tag), chunk_at(&run, run.offset, 0));
+    /// Starts a scan for a read that ends with entry `last`.
+    pub(super) fn new(run: FrameRun, last: u64, tag: LogTag) -> Indexing {
+        let wanted = run.estimated_bytes_before(last.saturating_add(1));
+        let bytes = wanted.next_multiple_of(BLOCK_BYTES as u64).min(CHUNK_BYTES_MAX);
+        let (scanner, chunk) = (Scanner::of_run(&run, tag), chunk_at(&run, run.offset, bytes));
         Indexing { run, tag, scanner, chunk, scanned: Default::default() }
     }
 
@@ -35,12 +40,10 @@ impl Indexing {
         self.run
     }
 
-    /// The (offset, length) of the next disk read, or `None` if enough of the run is scanned to
-    /// index entry `wanted`.
-    pub(super) fn next_read(&self, wanted: u64) -> Option<(u64, usize)> {
-        let split = self.run.split_after(self.scanner.scan());
-        let has_wanted = split.is_some_and(|(head, _)| wanted <= head.end.last.last.index);
-        (!has_wanted && !self.chunk.is_complete()).then(|| self.chunk.next_read())
+    /// The (offset, length) of the next disk read, or `None` if the scanned frames can be indexed.
+    pub(super) fn next_read(&self) -> Option<(u64, usize)> {
+        let can_split = self.run.split_after(self.scanner.scan()).is_some();
+        (!can_split && !self.chunk.is_complete()).then(|| self.chunk.next_read())
     }
 
     /// Takes the result of the disk read. An unreadable block counts as a corrupt one.
@@ -68,6 +71,6 @@ impl Indexing {
 
 /// Returns the chunk at `offset`, which has at least `bytes_min` unless the run ends.
 fn chunk_at(run: &FrameRun, offset: u64, bytes_min: u64) -> ChunkRead {
-    let bytes = CHUNK_BYTES.max(bytes_min).min(run.end.end - offset);
+    let bytes = CHUNK_BYTES_MIN.max(bytes_min).min(run.end.end - offset);
     ChunkRead::new(offset, usize::try_from(bytes).expect("a slot is at most 1 GiB"))
 }

@@ -4,7 +4,7 @@
 //!    0  header (128)        kind, self address, durability watermark
 //!  128  record table        32 bytes for each record
 //!    …  payloads            each starting at a multiple of 16, in the order of the table
-//!    …  padding             to the next multiple of 4,096: an optional commit mark, then zeros
+//!    …  padding             to the next multiple of 4,096: optional marks, then zeros
 //! ```
 //!
 //! Invariants: the lengths in a decoded header fit its frame, and a decoded record is within its
@@ -21,7 +21,7 @@ use crate::damage::Check;
 use crate::format::{
     BLOCK_BYTES, FRAME_FLAG_REPLACES, FRAME_HEADER_BYTES, FRAME_KIND_DATA, FRAME_KIND_NOTE,
     FRAME_KIND_VALUES, FRAME_MAGIC, NUMBER_MAX, RECORD_ALIGN_BYTES, RECORD_ENTRY,
-    RECORD_HEADER_BYTES, RECORD_REPAIR, RECORD_RESET, RECORD_VALUES, TERM_UNKNOWN,
+    RECORD_HEADER_BYTES, RECORD_REPAIR, RECORD_RESET, RECORD_TRUNCATE, RECORD_VALUES, TERM_UNKNOWN,
 };
 use crate::mutant::{self, Mutant};
 use crate::segment::kind::{FrameKind, SegmentKind};
@@ -76,7 +76,7 @@ pub(crate) struct FrameHeader {
     pub(crate) table_crc: u32,
     pub(crate) record_count: u16,
     pub(crate) kind: FrameKind,
-    /// Whether the frame resets the log, or replaces entries of this or an earlier frame.
+    /// Whether the frame resets or truncates the log, or replaces entries of this or an earlier frame.
     pub(crate) replaces: bool,
     pub(crate) hard_state: HardState,
     /// The index of the frame's first entry, or 0 if it has none. Entries that are replaced later
@@ -292,6 +292,8 @@ pub(crate) enum RecordKind {
     Repair(u8),
     /// Empties the log, which continues after the record's position.
     Reset,
+    /// Removes the entries after the record's position.
+    Truncate,
     /// A batch of key-value pairs that are stored outside log entries.
     Values,
 }
@@ -316,6 +318,7 @@ pub(crate) enum Staged {
     Entry(Entry),
     Repair(Entry),
     Reset(Position),
+    Truncate(Position),
     /// An encoded batch of key-value pairs that are stored outside log entries.
     Values(Bytes),
 }
@@ -325,7 +328,7 @@ impl Staged {
         match self {
             Staged::Entry(entry) | Staged::Repair(entry) => &entry.payload,
             Staged::Values(payload) => payload,
-            Staged::Reset(_) => &[],
+            Staged::Reset(_) | Staged::Truncate(_) => &[],
         }
     }
 
@@ -386,6 +389,7 @@ fn encode_row(row: &mut [u8], record: &Staged) {
             (RECORD_REPAIR, *kind, Position { index: *index, term: *term })
         }
         Staged::Reset(at) => (RECORD_RESET, 0, *at),
+        Staged::Truncate(at) => (RECORD_TRUNCATE, 0, *at),
         Staged::Values(_) => (RECORD_VALUES, 0, Position::default()),
     };
     let length = u32::try_from(payload.len()).expect("a frame is at most a quarter of 1 GiB");
@@ -475,6 +479,7 @@ fn decode_row(row: &[u8], start: usize) -> Option<(Record, u32)> {
         (RECORD_ENTRY, entry_kind) => RecordKind::Entry(entry_kind),
         (RECORD_REPAIR, entry_kind) => RecordKind::Repair(entry_kind),
         (RECORD_RESET, 0) => RecordKind::Reset,
+        (RECORD_TRUNCATE, 0) => RecordKind::Truncate,
         (RECORD_VALUES, 0) if at == Position::default() => RecordKind::Values,
         _ => return None,
     };

@@ -17,12 +17,13 @@ use std::ops::Range;
 
 use crate::damage::Check;
 use crate::format::{BLOCK_BYTES, FRAME_MAGIC, SEGMENT_HEADER_BYTES};
-use crate::segment::commit_mark;
 use crate::segment::frame::{
     Expected, FrameHeader, LogTag, Predecessor, Record, RecordKind, decode_records_into,
 };
 use crate::segment::header::SegmentHeader;
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::{commit_mark, start_mark};
+use crate::types::Position;
 
 /// A cursor over the frames of a segment.
 #[derive(Debug)]
@@ -61,6 +62,8 @@ pub(crate) struct FrameAt {
     pub(crate) crc: u32,
     /// The index in the frame's [commit mark](commit_mark), or 0.
     pub(crate) committed: u64,
+    /// The position in the frame's [start mark](start_mark).
+    pub(crate) start: Option<Position>,
 }
 
 /// A run of consecutive invalid frames.
@@ -195,7 +198,8 @@ impl SegmentReader {
         self.chain = self.chain.after(header, crc);
         let Err(check) = decode_own_records(header, frame, records) else {
             let committed = commit_mark::decode(self.tag, header, crc, frame);
-            return Step::Frame(FrameAt { offset, header: *header, crc, committed });
+            let start = start_mark::decode(self.tag, header, crc, frame);
+            return Step::Frame(FrameAt { offset, header: *header, crc, committed, start });
         };
         Step::Bad(BadFrames {
             offset,

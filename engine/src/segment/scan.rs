@@ -14,6 +14,7 @@ use crate::mutant::{self, Mutant};
 use crate::segment::frame::{FrameHeader, LogTag, Predecessor, Record};
 use crate::segment::header::SegmentHeader;
 use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, corrupt_range};
+use crate::types::Position;
 
 /// A frame that passed every check.
 #[derive(Clone, Debug)]
@@ -22,6 +23,8 @@ pub(crate) struct ScannedFrame {
     pub(crate) header: FrameHeader,
     /// See [`FrameAt::committed`].
     pub(crate) committed: u64,
+    /// See [`FrameAt::start`].
+    pub(crate) start: Option<Position>,
     /// The range of the frame's records in `Scan::records`.
     records: Range<usize>,
 }
@@ -89,14 +92,29 @@ impl FrameRun {
     /// all valid, and both parts have entries of the run's term.
     pub(crate) fn split_after(&self, scan: &Scan) -> Option<(FrameRun, FrameRun)> {
         let Scan { end, last_seq, last, .. } = *scan;
+        self.split_at(StatedEnd { end, last_seq, last }).filter(|_| scan.first_failure().is_none())
+    }
+
+    /// Splits the run at the frame boundary `at`. Returns `None` unless both parts have entries of
+    /// the run's term.
+    pub(crate) fn split_at(&self, at: StatedEnd) -> Option<(FrameRun, FrameRun)> {
+        let StatedEnd { end, last_seq, last } = at;
         let is_within = (self.before.last.index + 1..self.end.last.last.index)
             .contains(&last.last.index)
             && last.last.term == self.end.last.last.term
-            && last_seq < self.end.last_seq
-            && end < self.end.end;
-        let head = FrameRun { end: StatedEnd { end, last_seq, last }, ..*self };
+            && (self.before_seq + 1..self.end.last_seq).contains(&last_seq)
+            && (self.offset + 1..self.end.end).contains(&end);
+        let head = FrameRun { end: at, ..*self };
         let rest = FrameRun { offset: end, before_seq: last_seq, before: last, ..*self };
-        (is_within && scan.first_failure().is_none()).then_some((head, rest))
+        is_within.then_some((head, rest))
+    }
+
+    /// Returns how far into the run entry `index` would begin if all entries had the same size.
+    pub(crate) fn estimated_bytes_before(&self, index: u64) -> u64 {
+        let count = self.end.last.last.index - self.before.last.index;
+        let before = index.saturating_sub(self.before.last.index + 1).min(count);
+        let bytes = u128::from(self.end.end - self.offset) * u128::from(before);
+        u64::try_from(bytes / u128::from(count)).expect("at most the size of the run")
     }
 }
 
@@ -222,6 +240,11 @@ impl Scan {
         &self.records
     }
 
+    /// Returns the log start in the newest start mark, or the default if no frame has one.
+    pub(crate) fn marked_start(&self) -> Position {
+        self.frames.iter().rev().find_map(|frame| frame.start).unwrap_or_default()
+    }
+
     /// Returns the first failure, or `None` if the segment is intact up to its end.
     pub(crate) fn first_failure(&self) -> Option<Failure> {
         self.holes.first().map(|hole| hole.failure).or(self.failure)
@@ -245,7 +268,7 @@ impl Scan {
 
     /// Adds a frame whose records start at `self.records[first]`.
     fn take_frame(&mut self, frame: &FrameAt, first: usize) {
-        let FrameAt { offset, header, crc, committed } = *frame;
+        let FrameAt { offset, header, crc, committed, start } = *frame;
         self.watermark_seq = self.watermark_seq.max(header.durable_seq);
         if let Some(failure) = &mut self.failure {
             failure.has_remnants = true;
@@ -261,7 +284,7 @@ impl Scan {
             let (header, records) = (Some(header), Some(records));
             self.holes.push(ScannedHole { failure, end, last_seq, before, after, header, records });
         } else {
-            self.frames.push(ScannedFrame { offset, header, committed, records });
+            self.frames.push(ScannedFrame { offset, header, committed, start, records });
         }
         (self.end, self.last_seq, self.last) = (end, header.seq, after);
     }

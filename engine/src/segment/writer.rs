@@ -15,7 +15,6 @@ use bytes::Bytes;
 
 use crate::buffer::{Frame, FramePool};
 use crate::format::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
-use crate::segment::commit_mark;
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
 };
@@ -23,6 +22,7 @@ use crate::segment::header::{Segment, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::reader::block_of;
 use crate::segment::recent::{RecentFrame, SharedFrames};
+use crate::segment::{commit_mark, start_mark};
 use crate::types::{HardState, Location, Position};
 
 /// Builds the segments and frames for one stream of writes. The Raft log has one such writer, and
@@ -109,6 +109,8 @@ pub(crate) struct FrameContent {
     pub(crate) last: Position,
     /// The index for the frame's [commit mark](commit_mark); 0 for none.
     pub(crate) committed: u64,
+    /// The position for the [start mark](start_mark) of a NOTE frame; the default for none.
+    pub(crate) start: Position,
 }
 
 /// A frame ready to be written.
@@ -264,6 +266,7 @@ impl SegmentWriter {
             let frame = &mut rest[..bytes];
             crc = encode(self.tag, &mut header, records, frame);
             commit_mark::encode(self.tag, &header, crc, content.committed, frame);
+            start_mark::encode(self.tag, &header, crc, content.start, frame);
         };
         let cached = cache.append(extent.slot, self.kind, offset, start + bytes, &mut fill);
         let frame = if let Some(cached) = cached {

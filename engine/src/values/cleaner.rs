@@ -382,7 +382,7 @@ impl Run {
                 RecordKind::Entry(kind) | RecordKind::Repair(kind) => {
                     index.values_of(kind, payload, &mut |value| values.push(value));
                 }
-                RecordKind::Reset => {}
+                RecordKind::Reset | RecordKind::Truncate => {}
                 RecordKind::Values => values.extend(values_in(payload).filter_map(Result::ok)),
             }
             index.retain_live(place, &mut values);

@@ -172,7 +172,7 @@ impl Output {
                 index.values_of(kind, payload, &mut offer);
             }
             RecordKind::Values => values_in(payload).filter_map(Result::ok).for_each(offer),
-            RecordKind::Reset => {}
+            RecordKind::Reset | RecordKind::Truncate => {}
         }
     }
 

@@ -1,20 +1,26 @@
-//! Group commit for blocking threads: numbers the appended entries, and decides which thread writes
-//! them. It does no I/O and knows nothing of the engine.
+//! Group commit: numbers the appended entries, and decides which thread writes them. It does no I/O
+//! and knows nothing of the engine.
 //!
 //! A thread that needs a flush joins a running one that covers its entries, or else the next one.
 //! The next flush starts when no other is running, or earlier if enough bytes are queued, as the
 //! engine's frames do. The thread that starts it writes all queued entries. The other threads wait
 //! for the result, and need no lock to wake up.
 //!
+//! A caller that must not block only [requests](GroupCommit::request) a flush. The next turn of the
+//! engine then takes the entries, by the same rule.
+//!
 //! Invariant: the thread that has created the next flush starts it, unless another thread does.
 
+use std::mem;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Error;
+use crate::log::queue::AtomicBatch;
 use crate::segment::frame::record_bytes;
 use crate::{Entry, Options};
 
@@ -27,6 +33,9 @@ type Flush = OnceLock<Result<(), Error>>;
 
 pub(super) struct GroupCommit {
     queue: Mutex<Queue>,
+    resumed: Condvar,
+    /// Whether a flush of the queued entries was requested. Changed only under the queue's lock.
+    is_requested: AtomicBool,
     /// A flush starts beside others if this many bytes are queued, and fewer than `running_max`
     /// run.
     further_bytes: usize,
@@ -36,6 +45,7 @@ pub(super) struct GroupCommit {
 #[derive(Default)]
 struct Queue {
     entries: Vec<Entry>,
+    batches: Vec<AtomicBatch>,
     /// The size that `entries` will have in the log.
     bytes: usize,
     arena: BytesMut,
@@ -46,11 +56,31 @@ struct Queue {
     next: Option<Arc<Flush>>,
     /// Whether `next` has a [`Leader`].
     is_starting: bool,
+    /// Whether a request has found enough bytes for a further flush.
+    is_request_large: bool,
+    /// Whether a [`Pause`] exists.
+    is_paused: bool,
 }
+
+/// Whether a crash may split a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Atomicity {
+    PerEntry,
+    PerBatch,
+}
+
+/// The entries of one flush.
+pub(super) struct Taken {
+    pub(super) entries: Vec<Entry>,
+    pub(super) batches: Vec<AtomicBatch>,
+}
+
+/// The exclusive right to move the end of the log. Appends wait until it is dropped.
+pub(super) struct Pause<'a>(&'a GroupCommit);
 
 /// The right to write a flush. It ends the flush when it is dropped, even by a panic.
 pub(super) struct Leader<'a> {
-    queue: &'a Mutex<Queue>,
+    commit: &'a GroupCommit,
     flush: Arc<Flush>,
     result: Option<Result<(), Error>>,
 }
@@ -60,6 +90,8 @@ impl GroupCommit {
     pub(super) fn after(last: u64, options: &Options) -> GroupCommit {
         GroupCommit {
             queue: Mutex::new(Queue { last, ..Queue::default() }),
+            resumed: Condvar::new(),
+            is_requested: AtomicBool::new(false),
             further_bytes: options.further_frame_bytes,
             running_max: options.inflight_frames_max,
         }
@@ -73,14 +105,15 @@ impl GroupCommit {
     pub(super) fn push(
         &self,
         payloads: &[impl AsRef<[u8]>],
+        atomicity: Atomicity,
         bytes_max: usize,
     ) -> Option<RangeInclusive<u64>> {
-        let mut queue = self.queue.lock();
-        let Queue { entries, bytes, arena, last, .. } = &mut *queue;
+        let mut queue = self.lock_unpaused();
+        let Queue { entries, batches, bytes, arena, last, .. } = &mut *queue;
         if *bytes > bytes_max {
             return None;
         }
-        let first = *last + 1;
+        let (first, bytes_before) = (*last + 1, *bytes);
         for payload in payloads.iter().map(AsRef::as_ref) {
             if arena.capacity() < payload.len() {
                 *arena = BytesMut::with_capacity(payload.len().max(ARENA_BYTES));
@@ -95,7 +128,44 @@ impl GroupCommit {
                 payload: arena.split().freeze(),
             });
         }
+        if atomicity == Atomicity::PerBatch && payloads.len() > 1 {
+            batches.push(AtomicBatch {
+                first,
+                count: payloads.len(),
+                bytes: *bytes - bytes_before,
+            });
+        }
         Some(first..=*last)
+    }
+
+    /// Requests a flush. `register` gets the index of the last entry, which no truncation changes
+    /// during that call. Also returns whether the request needs a turn of the engine.
+    pub(super) fn request<T>(&self, register: impl FnOnce(u64) -> T) -> (T, bool) {
+        let mut queue = self.queue.lock();
+        let registered = register(queue.last);
+        let is_first = !self.is_requested.swap(true, Ordering::Relaxed);
+        let has_grown = !queue.is_request_large && queue.bytes >= self.further_bytes;
+        queue.is_request_large |= has_grown;
+        (registered, is_first || has_grown)
+    }
+
+    /// Takes the queued entries if a flush was requested, and may start beside `running` writes.
+    ///
+    /// Requires: the caller holds the engine's lock, so that the engine gets all entries in order.
+    pub(super) fn take_requested(&self, running: usize) -> Option<Taken> {
+        let mut queue = self.is_requested.load(Ordering::Relaxed).then(|| self.queue.lock())?;
+        self.may_start(&queue, running).then(|| self.take(&mut queue))
+    }
+
+    /// Forgets the request, so that the next one needs a turn again. The entries stay queued.
+    pub(super) fn cancel_request(&self) {
+        self.clear_request(&mut self.queue.lock());
+    }
+
+    /// Makes appends and other pauses wait.
+    pub(super) fn pause(&self) -> Pause<'_> {
+        self.lock_unpaused().is_paused = true;
+        Pause(self)
     }
 
     /// Waits for a flush that covers entry `index`. If this thread leads that flush, it calls
@@ -112,8 +182,7 @@ impl GroupCommit {
         }
         let is_creator = queue.next.is_none();
         let flush = Arc::clone(queue.next.get_or_insert_default());
-        let mut may_start = queue.running.is_empty()
-            || (queue.bytes >= self.further_bytes && queue.running.len() < self.running_max);
+        let mut may_start = self.may_start(&queue, queue.running.len());
         if is_creator && !may_start {
             let newest = Arc::clone(&queue.running[queue.running.len() - 1].1);
             MutexGuard::unlocked(&mut queue, || newest.wait());
@@ -125,9 +194,58 @@ impl GroupCommit {
         }
         queue.is_starting = true;
         drop(queue);
-        let mut leader = Leader { queue: &self.queue, flush, result: None };
+        let mut leader = Leader { commit: self, flush, result: None };
         let result = write(&leader);
         leader.result.insert(result).clone()
+    }
+
+    fn may_start(&self, queue: &Queue, running: usize) -> bool {
+        running == 0 || (queue.bytes >= self.further_bytes && running < self.running_max)
+    }
+
+    fn lock_unpaused(&self) -> MutexGuard<'_, Queue> {
+        let mut queue = self.queue.lock();
+        self.resumed.wait_while(&mut queue, |queue| queue.is_paused);
+        queue
+    }
+
+    fn take(&self, queue: &mut Queue) -> Taken {
+        self.clear_request(queue);
+        queue.bytes = 0;
+        let room = Vec::with_capacity(queue.entries.len());
+        Taken {
+            entries: mem::replace(&mut queue.entries, room),
+            batches: mem::take(&mut queue.batches),
+        }
+    }
+
+    fn clear_request(&self, queue: &mut Queue) {
+        queue.is_request_large = false;
+        self.is_requested.store(false, Ordering::Relaxed);
+    }
+}
+
+impl Pause<'_> {
+    /// Makes `last` the index of the last entry. No thread sees the old or the new index during
+    /// the call of `meanwhile`.
+    ///
+    /// Requires: no entry is queued.
+    pub(super) fn continue_after(&self, last: u64, meanwhile: impl FnOnce()) {
+        let mut queue = self.0.queue.lock();
+        assert!(queue.entries.is_empty());
+        queue.last = last;
+        // A flush that has not ended yet does not cover the entries that reuse its indices.
+        for (covered, _) in &mut queue.running {
+            *covered = last.min(*covered);
+        }
+        meanwhile();
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.queue.lock().is_paused = false;
+        self.0.resumed.notify_all();
     }
 }
 
@@ -138,22 +256,22 @@ impl Queue {
 }
 
 impl Leader<'_> {
-    /// Takes the queued entries, and returns them with the index of the log's last entry.
+    /// Takes the queued entries.
     ///
     /// Requires: the caller holds the engine's lock, so that the engine gets all entries in order.
-    pub(super) fn take(&self) -> (Vec<Entry>, u64) {
-        let mut queue = self.queue.lock();
+    pub(super) fn take(&self) -> Taken {
+        let mut queue = self.commit.queue.lock();
         assert!(queue.is_starting && queue.is_next(&self.flush));
-        let (last, room) = (queue.last, Vec::with_capacity(queue.entries.len()));
-        (queue.next, queue.is_starting, queue.bytes) = (None, false, 0);
-        queue.running.push((last, Arc::clone(&self.flush)));
-        (std::mem::replace(&mut queue.entries, room), last)
+        (queue.next, queue.is_starting) = (None, false);
+        let flush = (queue.last, Arc::clone(&self.flush));
+        queue.running.push(flush);
+        self.commit.take(&mut queue)
     }
 }
 
 impl Drop for Leader<'_> {
     fn drop(&mut self) {
-        self.queue.lock().running.retain(|(_, flush)| !Arc::ptr_eq(flush, &self.flush));
+        self.commit.queue.lock().running.retain(|(_, flush)| !Arc::ptr_eq(flush, &self.flush));
         self.flush.get_or_init(|| self.result.take().unwrap_or_else(|| Err(Error::panicked())));
     }
 }

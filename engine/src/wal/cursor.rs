@@ -2,6 +2,8 @@
 //! the current one.
 
 use std::ops::{Bound, RangeBounds, RangeInclusive};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::vec;
 
 use super::log::{PendingRead, SharedLog};
@@ -18,6 +20,8 @@ pub(crate) struct Cursor<'a, D: Disk> {
     /// The entries `next..=last` follow `batch`.
     next: u64,
     last: u64,
+    /// The entries after this index were truncated, or appended after the cursor was created.
+    kept: Arc<AtomicU64>,
     batch_entries: u64,
     ahead: Option<PendingRead<'a, D>>,
 }
@@ -34,17 +38,34 @@ impl<'a, D: Disk> Cursor<'a, D> {
             Bound::Excluded(end) => end.saturating_sub(1),
             Bound::Unbounded => u64::MAX,
         };
+        let (kept, log_last) = log.track_last_index();
         // No entry has index 0, so a range from 0 means the same as one from 1.
-        let (next, last) = (next.max(1), last.min(log.last_index()));
+        let (next, last) = (next.max(1), last.min(log_last));
         let batch = Vec::new().into_iter();
-        Cursor { log, batch, next, last, batch_entries: BATCH_ENTRIES_MIN, ahead: None }
+        Cursor { log, batch, next, last, kept, batch_entries: BATCH_ENTRIES_MIN, ahead: None }
     }
 
-    /// Requires: the entry `next` is durable.
+    /// Requires: the entry `next` is durable, unless a truncation has removed it.
     fn next_indices(&mut self) -> RangeInclusive<u64> {
         let last = self.last.min(self.log.durable_index()).min(self.next + self.batch_entries - 1);
         self.batch_entries = BATCH_ENTRIES_MAX.min(2 * self.batch_entries);
-        self.next..=last
+        self.next..=last.max(self.next)
+    }
+
+    /// Returns the next entry. Never returns one that has replaced a truncated entry.
+    fn next_entry(&mut self) -> Result<Option<Entry>, Error> {
+        if self.batch.len() == 0 && self.next <= self.last {
+            self.check_kept(self.next)?;
+            self.fill()?;
+        }
+        let Some(crate::Entry { index, payload, .. }) = self.batch.next() else { return Ok(None) };
+        self.check_kept(index)?;
+        Ok(Some(Entry { index, payload }))
+    }
+
+    fn check_kept(&self, index: u64) -> Result<(), Error> {
+        let last = self.kept.load(Ordering::Relaxed);
+        if index > last { Err(Error::Beyond { index, last }) } else { Ok(()) }
     }
 
     fn fill(&mut self) -> Result<(), Error> {
@@ -67,13 +88,10 @@ impl<D: Disk> Iterator for Cursor<'_, D> {
     type Item = Result<Entry, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.batch.len() == 0
-            && self.next <= self.last
-            && let Err(error) = self.fill()
-        {
-            self.last = 0;
-            return Some(Err(error));
+        let next = self.next_entry();
+        if next.is_err() {
+            (self.batch, self.last) = (Vec::new().into_iter(), 0);
         }
-        self.batch.next().map(|entry| Ok(Entry { index: entry.index, payload: entry.payload }))
+        next.transpose()
     }
 }

@@ -1,23 +1,27 @@
 //! Runs the engine's event loop on the threads that wait for it.
 //!
 //! A waiting thread turns the engine under one mutex, and stores each event for the thread that
-//! expects it. If the turn submits a log write or a read, the thread runs it without the mutex.
-//! Otherwise it sleeps until another thread's turn has changed something.
+//! expects it. If the turn submits the kind of operation that the thread waits for, the thread runs
+//! it without the mutex. Otherwise it sleeps until another thread's turn has changed something.
 //!
 //! Invariant: every completion is followed by a turn, on the thread that ran the operation or on
 //! the background thread, and that turn wakes all waiting threads.
 
 use std::collections::BTreeMap;
+use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Error;
+use super::commit::{GroupCommit, Pause, Taken};
+use super::durable::{Durable, Role, Waiters};
 use crate::disk::Disk;
-use crate::disk::relay::Relay;
-use crate::{Engine, Event};
+use crate::disk::relay::{Claim, Relay};
+use crate::{Append, Engine, Event, Options};
 
 /// While a log write is in flight, the background thread sleeps at most this long. The deadline
 /// that follows the write is no nearer, so a series of writes need not wake that thread.
@@ -28,10 +32,14 @@ pub(crate) type Clock = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// An engine that several threads share.
 pub(super) struct Driver<D: Disk> {
+    pub(super) commit: GroupCommit,
     state: Mutex<State<D>>,
     turned: Condvar,
-    /// `None` on a simulated disk, which has no background thread.
+    waiters: Arc<Waiters>,
+    /// `None` if there is no background thread: on a simulated disk, and in a read-only log.
     relay: Option<Arc<Relay>>,
+    /// The process that has the background thread.
+    process: u32,
     clock: Clock,
     /// The index of the last durable entry.
     durable: AtomicU64,
@@ -47,7 +55,15 @@ pub(super) struct State<D: Disk> {
     pub(super) reads: BTreeMap<u64, Option<Event>>,
     /// The event that has ended the checkpoint in progress.
     pub(super) checkpoint_end: Option<Event>,
+    /// The index of the checkpoint in progress, or 0.
+    pub(super) checkpointing: u64,
+    /// The number of the write that holds the last truncation.
+    pub(super) truncation: u64,
     last_read_id: u64,
+    last_write: u64,
+    durable_write: u64,
+    /// The wakers to call once the mutex is released.
+    woken: Vec<Waker>,
     events: Vec<Event>,
     failure: Option<Error>,
     /// When the background thread turns the engine next.
@@ -60,6 +76,24 @@ impl<D: Disk> State<D> {
         self.last_read_id += 1;
         self.reads.insert(self.last_read_id, None);
         self.last_read_id
+    }
+
+    /// Returns the number for a new write.
+    pub(super) fn next_write(&mut self) -> u64 {
+        self.last_write += 1;
+        self.last_write
+    }
+
+    /// Passes entries to the engine, and returns the number of their write.
+    pub(super) fn append(&mut self, Taken { entries, batches }: Taken) -> u64 {
+        let write = self.next_write();
+        self.engine.append_with_batches(Append { write, entries, ..Append::default() }, &batches);
+        write
+    }
+
+    /// Returns why the queued writes cannot become durable now.
+    fn obstacle(&self) -> Option<Error> {
+        self.engine.is_stuck().then(|| self.refusal().unwrap_or_else(|| self.full()))
     }
 
     /// Returns why the log accepts no entries now.
@@ -82,13 +116,47 @@ impl<D: Disk> State<D> {
 }
 
 impl<D: Disk> Driver<D> {
-    pub(super) fn new(engine: Engine<D>, relay: Option<Arc<Relay>>, clock: Clock) -> Driver<D> {
-        let durable = AtomicU64::new(engine.durable().0.index);
-        let (reads, checkpoint_end, events, failure) = Default::default();
-        let state =
-            State { engine, reads, checkpoint_end, last_read_id: 0, events, failure, alarm_us: 0 };
-        let (state, is_refusing) = (Mutex::new(state), AtomicBool::new(false));
-        Driver { state, turned: Condvar::new(), relay, clock, durable, is_refusing }
+    pub(super) fn new(
+        engine: Engine<D>,
+        options: &Options,
+        relay: Option<Arc<Relay>>,
+        clock: Clock,
+    ) -> Driver<D> {
+        let durable = engine.durable().0.index;
+        let state = State {
+            engine,
+            reads: BTreeMap::new(),
+            checkpoint_end: None,
+            checkpointing: 0,
+            truncation: 0,
+            last_read_id: 0,
+            last_write: 0,
+            durable_write: 0,
+            woken: Vec::new(),
+            events: Vec::new(),
+            failure: None,
+            alarm_us: 0,
+        };
+        Driver {
+            commit: GroupCommit::after(durable, options),
+            state: Mutex::new(state),
+            turned: Condvar::new(),
+            waiters: Waiters::new(durable),
+            relay,
+            process: process::id(),
+            clock,
+            durable: AtomicU64::new(durable),
+            is_refusing: AtomicBool::new(false),
+        }
+    }
+
+    /// Fails in a forked process, which has no background thread and must not write to its parent's
+    /// files.
+    pub(super) fn check_process(&self) -> Result<(), Error> {
+        if self.relay.is_some() && self.process != process::id() {
+            return Err(Error::forked());
+        }
+        Ok(())
     }
 
     pub(super) fn lock(&self) -> Guard<'_, D> {
@@ -113,50 +181,67 @@ impl<D: Disk> Driver<D> {
         state.refusal().map_or(Ok(()), Err)
     }
 
-    /// Turns the engine until `outcome` returns a value, or the engine stops.
+    /// Makes the background thread sync the queued entries.
+    pub(super) fn start_sync(&self) -> Durable {
+        let register = |last| self.waiters.register(last, Role::Writer);
+        let (durable, needs_turn) = self.commit.request(register);
+        if let Some(relay) = self.relay.as_ref().filter(|_| needs_turn) {
+            relay.wake_backend();
+        }
+        durable
+    }
+
+    pub(super) fn when_durable(&self, index: u64) -> Durable {
+        self.waiters.register(index, Role::Reader)
+    }
+
+    /// Makes `last` the index of the last entry, after the engine has queued a truncation or a reset.
+    pub(super) fn continue_after(&self, pause: &Pause<'_>, state: &mut State<D>, last: u64) {
+        pause.continue_after(last, || self.publish_durable(state));
+    }
+
+    /// Waits until the write with the number `write` is durable.
+    pub(super) fn await_write(&self, state: &mut Guard<'_, D>, write: u64) -> Result<(), Error> {
+        self.run_until(state, Claim::LogWrite, |state| {
+            if state.durable_write >= write { Some(Ok(())) } else { state.obstacle().map(Err) }
+        })?
+    }
+
+    /// Turns the engine until `outcome` returns a value, or the engine stops. Until then, this
+    /// thread runs the operations of the kind `claim`.
     pub(super) fn run_until<T>(
         &self,
         state: &mut Guard<'_, D>,
+        claim: Claim,
         mut outcome: impl FnMut(&mut State<D>) -> Option<T>,
     ) -> Result<T, Error> {
+        self.check_process()?;
         loop {
-            if let Some(relay) = &self.relay {
-                while let Some(call) = relay.claiming(|| self.turn(state)) {
-                    MutexGuard::unlocked(state, || relay.run(call));
-                }
+            let claimed = if let Some(relay) = &self.relay {
+                relay.claiming(claim, || self.turn_engine(state)).map(|call| (relay, call))
             } else {
-                self.turn(state);
-            }
-            if let Some(error) = &state.failure {
-                return Err(error.clone());
-            }
-            if let Some(value) = outcome(state) {
-                return Ok(value);
-            }
-            // `outcome` may have submitted an operation that was rejected at once.
-            state.engine.poll();
-            let due_us = state.engine.next_due_us();
-            if self.relay.is_none() {
-                state.engine.wait(due_us.map(|due_us| self.until(due_us)));
-            } else if due_us != Some(0) {
-                self.turned.wait(state);
+                self.turn_engine(state);
+                None
+            };
+            wake(state);
+            let result = state.failure.clone().map(Err).or_else(|| outcome(state).map(Ok));
+            match (result, claimed) {
+                (Some(result), claimed) => {
+                    if let Some((relay, call)) = claimed {
+                        relay.pass_on(call);
+                    }
+                    return result;
+                }
+                (None, Some((relay, call))) => MutexGuard::unlocked(state, || relay.run(call)),
+                (None, None) => self.sleep(state),
             }
         }
     }
 
     /// Turns the engine once, and leaves its I/O to the backend.
-    pub(super) fn turn(&self, state: &mut State<D>) {
-        if state.failure.is_none() {
-            self.handle_events(state);
-        }
-        self.is_refusing.store(state.refusal().is_some(), Ordering::Relaxed);
-        self.turned.notify_all();
-        if let (Some(relay), Some(due_us)) = (&self.relay, state.engine.next_due_us())
-            && due_us < state.alarm_us
-        {
-            state.alarm_us = due_us;
-            relay.wake_backend();
-        }
+    pub(super) fn turn(&self, state: &mut Guard<'_, D>) {
+        self.turn_engine(state);
+        wake(state);
     }
 
     /// Turns the engine for the background thread, and returns the time until its next turn.
@@ -173,22 +258,65 @@ impl<D: Disk> Driver<D> {
         self.until(state.alarm_us)
     }
 
-    /// Stops the log, and fails all waiting threads with `error`.
-    pub(super) fn stop(&self, error: Error) {
-        let mut state = self.lock();
-        state.failure.get_or_insert(error);
+    /// Stops the log, and fails all waiting threads and notifications with `error`.
+    pub(super) fn stop(&self, state: &mut Guard<'_, D>, error: Error) {
+        let State { failure, woken, .. } = &mut **state;
+        self.waiters.end(failure.get_or_insert(error), woken);
         self.is_refusing.store(true, Ordering::Relaxed);
         self.turned.notify_all();
+        wake(state);
+    }
+
+    /// Waits until the engine may have something to do.
+    fn sleep(&self, state: &mut Guard<'_, D>) {
+        // The caller may have submitted an operation that was rejected at once.
+        state.engine.poll();
+        let due_us = state.engine.next_due_us();
+        if self.relay.is_none() {
+            state.engine.wait(due_us.map(|due_us| self.until(due_us)));
+        } else if due_us != Some(0) {
+            self.turned.wait(state);
+        }
+    }
+
+    fn turn_engine(&self, state: &mut State<D>) {
+        self.handle_events(state);
+        // Entries leave the queue only for an engine that can write them, so that its limit holds.
+        if state.failure.is_none()
+            && state.engine.queued_bytes() == 0
+            && let Some(taken) = self.commit.take_requested(state.engine.in_flight())
+        {
+            state.append(taken);
+            self.handle_events(state);
+        }
+        if let Some(error) = &state.failure {
+            self.waiters.end(error, &mut state.woken);
+        } else if let Some(error) = state.obstacle() {
+            // In this order, a concurrent request either fails here or causes another turn.
+            self.commit.cancel_request();
+            self.waiters.fail_writers(&error, &mut state.woken);
+        }
+        self.is_refusing.store(state.refusal().is_some(), Ordering::Relaxed);
+        self.turned.notify_all();
+        if let (Some(relay), Some(due_us)) = (&self.relay, state.engine.next_due_us())
+            && due_us < state.alarm_us
+        {
+            state.alarm_us = due_us;
+            relay.wake_backend();
+        }
     }
 
     fn handle_events(&self, state: &mut State<D>) {
-        let State { engine, events, reads, checkpoint_end, failure, .. } = state;
+        let State { engine, events, reads, checkpoint_end, durable_write, failure, .. } = state;
+        if failure.is_some() {
+            return;
+        }
         *failure = engine.turn((self.clock)(), events).err().map(Error::from);
         for event in events.drain(..) {
             match event {
+                Event::Durable { write } => *durable_write = write,
                 // The waiting threads read these changes from the engine.
-                Event::Durable { .. }
-                | Event::LogStart { .. }
+                Event::LogStart { .. }
                 | Event::RoomChanged(_)
                 | Event::SlowWrite { .. }
                 | Event::Damaged(_)
@@ -204,15 +332,29 @@ impl<D: Disk> Driver<D> {
             }
         }
         if failure.is_none() {
-            let durable = engine.durable().0.index;
-            engine.forget_locations_upto(durable);
             // An allocation above the size limit is rejected at once, and needs another turn.
             engine.poll();
-            self.durable.store(durable, Ordering::Release);
+            self.publish_durable(state);
+        }
+    }
+
+    fn publish_durable(&self, state: &mut State<D>) {
+        let durable = state.engine.durable_index_kept();
+        state.engine.forget_locations_upto(durable);
+        if self.durable.swap(durable, Ordering::Release) != durable {
+            self.waiters.set_durable(durable, &mut state.woken);
         }
     }
 
     fn until(&self, due_us: u64) -> Duration {
         Duration::from_micros(due_us.saturating_sub((self.clock)()))
+    }
+}
+
+/// Calls the wakers of the completed notifications, without the mutex.
+fn wake<D: Disk>(state: &mut Guard<'_, D>) {
+    let woken = std::mem::take(&mut state.woken);
+    if !woken.is_empty() {
+        MutexGuard::unlocked(state, || woken.into_iter().for_each(Waker::wake));
     }
 }

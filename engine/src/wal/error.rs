@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::disk::health::{LastShortage, Shortage};
 use crate::disk::open::OpenDiskError;
+use crate::format::RECORD_COUNT_MAX;
 use crate::keyring::KeyMismatch;
 use crate::{CheckpointError, EngineError, OpenError, ReadError};
 
@@ -40,7 +41,7 @@ pub enum Error {
         /// The underlying error.
         source: Arc<io::Error>,
     },
-    /// Another `Wal`, in this or another process, has the directory open.
+    /// Another `Wal` or a reader, in this or another process, has the directory open.
     #[error("{dir} is in use{holder}; close that log or choose another directory")]
     Locked {
         /// The directory.
@@ -62,10 +63,24 @@ pub enum Error {
         /// What is wrong, and what is allowed.
         what: String,
     },
-    /// The payload is larger than an entry can be.
+    /// The payload is larger than an entry or the metadata can be.
     #[error("a payload of {bytes} bytes exceeds the limit of {bytes_max}; split it")]
     TooLarge {
         /// The size of the payload.
+        bytes: usize,
+        /// The limit. That of an entry follows from [`slot_bytes`](super::Options::slot_bytes).
+        bytes_max: usize,
+    },
+    /// The batch is larger than one write can be, so it cannot be atomic.
+    #[error(
+        "an atomic batch of {entries} entries and {bytes} bytes exceeds the limit of \
+         {RECORD_COUNT_MAX} entries and {bytes_max} bytes; split it"
+    )]
+    BatchTooLarge {
+        /// The number of entries.
+        entries: usize,
+        /// The size of the batch: 32 bytes for each entry, and its payload padded to a multiple of
+        /// 16.
         bytes: usize,
         /// The limit, which follows from [`slot_bytes`](super::Options::slot_bytes).
         bytes_max: usize,
@@ -76,7 +91,7 @@ pub enum Error {
         /// The index of the oldest stored entry.
         first: u64,
     },
-    /// The entry has not been appended.
+    /// The entry has not been appended, or a truncation has removed it.
     #[error("entry {index} does not exist; the log ends at entry {last}")]
     Beyond {
         /// The requested index.
@@ -92,6 +107,27 @@ pub enum Error {
         /// The index of the newest checkpoint.
         newest: u64,
     },
+    /// A truncation would remove entries that a checkpoint contains.
+    #[error(
+        "cannot truncate after entry {index}, because a checkpoint contains entry {checkpoint}"
+    )]
+    Checkpointed {
+        /// The requested last index.
+        index: u64,
+        /// The index of the checkpoint.
+        checkpoint: u64,
+    },
+    /// A reset would leave too few indices for later entries.
+    #[error("cannot reset the log to entry {index}; the limit is {index_max}")]
+    IndexTooLarge {
+        /// The requested index.
+        index: u64,
+        /// The limit, which is 2^61.
+        index_max: u64,
+    },
+    /// The log was closed before the awaited entry became durable.
+    #[error("the log was closed before the entry became durable")]
+    Closed,
 }
 
 impl Error {
@@ -103,6 +139,11 @@ impl Error {
     pub(super) fn full(shortage: Option<Shortage>) -> Error {
         SHORTAGE.set(shortage);
         Error::Full
+    }
+
+    /// The error for a call in a process that was forked from the one that opened the log.
+    pub(super) fn forked() -> Error {
+        Error::io("use the log", io::Error::other("it belongs to the parent of this process"))
     }
 
     /// The error for the threads that wait for a thread that has panicked.

@@ -2,18 +2,26 @@
 //! so that crash tests run them on the simulated one.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::commit::{GroupCommit, TERM};
+use super::commit::Atomicity;
 use super::driver::{Clock, Driver, Guard};
-use super::{Checkpoint, Error, Options};
+use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
 use crate::disk::Disk;
-use crate::disk::relay::Relay;
-use crate::{Append, CheckpointOrigin, Engine, Entry, Event, Position, ValueSlots};
+use crate::disk::relay::{Claim, Relay};
+use crate::engine::MetaChange;
+use crate::opening::open_read_only;
+use crate::segment::frame::record_bytes;
+use crate::{Engine, Entry, Event, OnDamage, Report};
+
+mod checkpoints;
+mod truncation;
 
 /// An append syncs first if more than this is queued, which bounds the memory of unsynced entries.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
@@ -22,10 +30,13 @@ const READ_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) struct SharedLog<D: Disk> {
     driver: Driver<D>,
-    commit: GroupCommit,
     /// Held while a thread writes, reads or deletes a checkpoint.
     checkpoints: Mutex<()>,
-    entry_bytes_max: usize,
+    /// Held while a thread waits for its change of `META`.
+    meta: Mutex<()>,
+    /// For each cursor, the last index that no truncation has removed since its creation.
+    cursors: Mutex<Vec<Weak<AtomicU64>>>,
+    limits: crate::Options,
     /// See [`Options::checkpoint_bytes`].
     checkpoint_bytes: u64,
 }
@@ -45,15 +56,33 @@ impl<D: Disk> SharedLog<D> {
         relay: Option<Arc<Relay>>,
         clock: Clock,
     ) -> SharedLog<D> {
-        expect_newest_size(&mut engine, options.checkpoint_bytes);
+        checkpoints::expect_newest_size(&mut engine, options.checkpoint_bytes);
         engine.allow_returning_slots();
+        engine.mark_log_start();
+        let limits = options.for_engine();
         SharedLog {
-            commit: GroupCommit::after(engine.durable().0.index, &options.for_engine()),
+            driver: Driver::new(engine, &limits, relay, clock),
             checkpoints: Mutex::new(()),
-            entry_bytes_max: engine.entry_bytes_max(),
+            meta: Mutex::new(()),
+            cursors: Mutex::default(),
+            limits,
             checkpoint_bytes: options.checkpoint_bytes,
-            driver: Driver::new(engine, relay, clock),
         }
+    }
+
+    /// Opens the log on `disk` without modifying it. Only the methods that read may be called.
+    pub(crate) fn read_only(
+        disk: D,
+        dir: &Path,
+        options: &Options,
+    ) -> Result<(SharedLog<D>, Report), Error> {
+        let for_engine = crate::Options {
+            on_damage: OnDamage::HandUp,
+            space_bytes_max: 0,
+            ..options.for_engine()
+        };
+        let opened = open_read_only(disk, dir, for_engine, NODE)?;
+        Ok((SharedLog::new(opened.engine, options, None, Box::new(|| 0)), opened.recovered.report))
     }
 
     pub(crate) fn first_index(&self) -> u64 {
@@ -61,7 +90,7 @@ impl<D: Disk> SharedLog<D> {
     }
 
     pub(crate) fn last_index(&self) -> u64 {
-        self.commit.last()
+        self.driver.commit.last()
     }
 
     pub(crate) fn durable_index(&self) -> u64 {
@@ -72,23 +101,32 @@ impl<D: Disk> SharedLog<D> {
         &self,
         payloads: &[impl AsRef<[u8]>],
     ) -> Result<RangeInclusive<u64>, Error> {
-        let (mut sizes, bytes_max) =
-            (payloads.iter().map(|it| it.as_ref().len()), self.entry_bytes_max);
-        if let Some(bytes) = sizes.find(|bytes| *bytes > bytes_max) {
-            return Err(Error::TooLarge { bytes, bytes_max });
+        self.push(payloads, Atomicity::PerEntry)
+    }
+
+    pub(crate) fn append_atomic(
+        &self,
+        payloads: &[impl AsRef<[u8]>],
+    ) -> Result<RangeInclusive<u64>, Error> {
+        let sizes = payloads.iter().map(|it| record_bytes(it.as_ref().len()));
+        let (entries, bytes) = (payloads.len(), sizes.fold(0, usize::saturating_add));
+        if !self.limits.fits_frame(entries, bytes) {
+            let bytes_max = self.limits.body_bytes_max();
+            return Err(Error::BatchTooLarge { entries, bytes, bytes_max });
         }
-        loop {
-            self.driver.check_appendable()?;
-            // The queue must fit into the file that is reserved for a full disk.
-            match self.commit.push(payloads, QUEUED_BYTES_MAX.min(bytes_max)) {
-                Some(indices) => return Ok(indices),
-                None => self.sync()?,
-            }
-        }
+        self.push(payloads, Atomicity::PerBatch)
+    }
+
+    pub(crate) fn start_sync(&self) -> Durable {
+        self.driver.start_sync()
+    }
+
+    pub(crate) fn when_durable(&self, index: u64) -> Durable {
+        self.driver.when_durable(index)
     }
 
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        self.sync_upto(self.commit.last())
+        self.sync_upto(self.driver.commit.last())
     }
 
     /// Waits until the appended entry `index` is durable.
@@ -96,19 +134,10 @@ impl<D: Disk> SharedLog<D> {
         if index <= self.driver.durable() {
             return Ok(());
         }
-        let flushed = self.commit.flush(index, |leader| {
+        let flushed = self.driver.commit.flush(index, |leader| {
             let mut state = self.driver.lock();
-            let (entries, last) = leader.take();
-            state.engine.append(Append { write: last, entries, ..Append::default() });
-            self.driver.run_until(&mut state, |state| {
-                if self.driver.durable() >= last {
-                    return Some(Ok(()));
-                }
-                state
-                    .engine
-                    .is_stuck()
-                    .then(|| Err(state.refusal().unwrap_or_else(|| state.full())))
-            })?
+            let write = state.append(leader.take());
+            self.driver.await_write(&mut state, write)
         });
         // A flush can fail after it has made this thread's entries durable.
         if index <= self.driver.durable() { Ok(()) } else { flushed }
@@ -120,7 +149,8 @@ impl<D: Disk> SharedLog<D> {
         Ok(entries.swap_remove(0).payload)
     }
 
-    /// Reads at least the first of the durable entries `indices`.
+    /// Reads at least the first of the entries `indices`, which was durable unless a truncation has
+    /// removed it.
     pub(super) fn read_entries(&self, indices: RangeInclusive<u64>) -> Result<Vec<Entry>, Error> {
         let mut state = self.driver.lock();
         if *indices.start() == 0 {
@@ -128,7 +158,7 @@ impl<D: Disk> SharedLog<D> {
         }
         let id = state.expect_read();
         state.engine.read_entries(id, *indices.start(), *indices.end(), READ_BYTES_MAX);
-        entries_of(take_read(&self.driver, &mut state, id)?)
+        take_entries(&self.driver, &mut state, id)
     }
 
     /// Like [`SharedLog::read_entries`], but the backend reads while this thread continues.
@@ -140,69 +170,15 @@ impl<D: Disk> SharedLog<D> {
         PendingRead { driver: &self.driver, id }
     }
 
-    pub(crate) fn checkpoint(&self, index: u64, mut body: &[u8]) -> Result<(), Error> {
-        if index == 0 && !body.is_empty() {
-            return Err(Error::Beyond { index, last: self.last_index() });
-        }
-        self.make_durable(index)?;
-        let _checkpoints = self.checkpoints.lock();
-        let mut state = self.driver.lock();
-        if index == state.engine.checkpoints().first().map_or(0, |newest| newest.at.index) {
-            return Ok(());
-        }
-        let (at, origin) = (Position { index, term: TERM }, CheckpointOrigin::Local);
-        // Free log files and earlier checkpoints give up their space for this one.
-        state.engine.expect_checkpoint(self.checkpoint_bytes.max(body.len() as u64));
-        self.await_space(&mut state)?;
-        state.checkpoint_end = None;
-        state.engine.checkpoint_begin(at, origin, body.len() as u64, ValueSlots::default())?;
-        let end = self.driver.run_until(&mut state, |state| {
-            if let Some(end) =
-                state.checkpoint_end.take().map(Ok).or(state.missing_files().map(Err))
-            {
-                return Some(end);
-            }
-            let (part, rest) = body.split_at(state.engine.checkpoint_room(origin).min(body.len()));
-            state.engine.checkpoint_push(origin, part);
-            body = rest;
-            if body.is_empty() {
-                state.engine.checkpoint_finish(origin);
-            }
-            None
-        })?;
-        expect_newest_size(&mut state.engine, self.checkpoint_bytes);
-        match end {
-            Ok(Event::CheckpointFailed { error, .. }) => Err(error.into()),
-            Ok(_) => self.await_space(&mut state),
-            Err(error) => {
-                state.engine.checkpoint_abort(origin);
-                Err(error)
-            }
-        }
+    pub(crate) fn metadata(&self) -> Vec<u8> {
+        self.driver.lock().engine.private_value()
     }
 
-    pub(crate) fn last_checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
-        let _checkpoints = self.checkpoints.lock();
-        let mut state = self.driver.lock();
-        let Some(info) = state.engine.checkpoints().first().copied() else { return Ok(None) };
-        let mut body = Vec::new();
-        while (body.len() as u64) < info.body_bytes {
-            let id = state.expect_read();
-            state.engine.read_checkpoint(id, info.at.index, body.len() as u64, READ_BYTES_MAX);
-            let Event::CheckpointBytes { result, .. } = take_read(&self.driver, &mut state, id)?
-            else {
-                unreachable!("a read of a checkpoint returns its bytes")
-            };
-            body.extend_from_slice(&result?);
+    pub(crate) fn set_metadata(&self, value: &[u8]) -> Result<(), Error> {
+        if value.len() > METADATA_BYTES_MAX {
+            return Err(Error::TooLarge { bytes: value.len(), bytes_max: METADATA_BYTES_MAX });
         }
-        Ok(Some(Checkpoint { index: info.at.index, state: body }))
-    }
-
-    pub(crate) fn trim(&self) -> Result<(), Error> {
-        let _checkpoints = self.checkpoints.lock();
-        let mut state = self.driver.lock();
-        state.engine.drop_fallback();
-        self.await_space(&mut state)
+        self.change_meta(MetaChange::PrivateValue(value.to_vec()))
     }
 
     /// Syncs, and waits until the log has recorded that its last write is durable.
@@ -210,7 +186,7 @@ impl<D: Disk> SharedLog<D> {
         self.sync()?;
         let mut state = self.driver.lock();
         state.engine.prepare_close();
-        self.driver.run_until(&mut state, |state| {
+        self.driver.run_until(&mut state, Claim::LogWrite, |state| {
             (state.engine.is_idle() || state.engine.is_stuck()).then_some(())
         })
     }
@@ -222,40 +198,59 @@ impl<D: Disk> SharedLog<D> {
 
     /// See [`Driver::stop`].
     pub(super) fn stop(&self, error: Error) {
-        self.driver.stop(error);
+        self.driver.stop(&mut self.driver.lock(), error);
+    }
+
+    /// See [`Driver::check_process`].
+    pub(super) fn check_process(&self) -> Result<(), Error> {
+        self.driver.check_process()
+    }
+
+    fn push(
+        &self,
+        payloads: &[impl AsRef<[u8]>],
+        atomicity: Atomicity,
+    ) -> Result<RangeInclusive<u64>, Error> {
+        let (mut sizes, bytes_max) =
+            (payloads.iter().map(|it| it.as_ref().len()), self.limits.entry_bytes_max());
+        if let Some(bytes) = sizes.find(|bytes| *bytes > bytes_max) {
+            return Err(Error::TooLarge { bytes, bytes_max });
+        }
+        loop {
+            self.driver.check_appendable()?;
+            // The queue must fit into the file that is reserved for a full disk.
+            match self.driver.commit.push(payloads, atomicity, QUEUED_BYTES_MAX.min(bytes_max)) {
+                Some(indices) => return Ok(indices),
+                None => self.sync()?,
+            }
+        }
+    }
+
+    fn change_meta(&self, change: MetaChange) -> Result<(), Error> {
+        let _meta = self.meta.lock();
+        let mut state = self.driver.lock();
+        if let Some(error) = state.missing_files() {
+            return Err(error);
+        }
+        state.engine.change_meta(change);
+        self.driver.run_until(&mut state, Claim::Nothing, |state| {
+            let result = state.engine.meta_change_result().map(|result| Ok(result?));
+            result.or_else(|| state.missing_files().map(Err))
+        })?
     }
 
     /// Like [`SharedLog::sync_upto`], for an index from the caller.
     fn make_durable(&self, index: u64) -> Result<(), Error> {
-        match self.commit.last() {
+        match self.driver.commit.last() {
             last if index > last => Err(Error::Beyond { index, last }),
             _ => self.sync_upto(index),
         }
-    }
-
-    /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
-    /// the next checkpoint has all the space that it can get.
-    fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
-        // After a torn write, the engine frees no log file until a new segment is open.
-        if state.engine.lacks_slots() {
-            state.engine.ensure_open_segment();
-        }
-        self.driver.run_until(state, |state| {
-            let engine = &mut state.engine;
-            let mut is_done = !engine.is_moving_space();
-            if is_done && engine.lacks_slots() && !engine.is_stuck() {
-                // The engine frees the files of an empty log only while no write is in flight.
-                is_done = engine.is_idle() && !engine.leave_full_segment(self.driver.now_us());
-            }
-            state.missing_files().map(Err).or(is_done.then_some(Ok(())))
-        })?
     }
 }
 
 impl<D: Disk> PendingRead<'_, D> {
     pub(super) fn wait(self) -> Result<Vec<Entry>, Error> {
-        let event = take_read(self.driver, &mut self.driver.lock(), self.id)?;
-        entries_of(event)
+        take_entries(self.driver, &mut self.driver.lock(), self.id)
     }
 }
 
@@ -265,28 +260,31 @@ impl<D: Disk> Drop for PendingRead<'_, D> {
     }
 }
 
-/// Reserves space for a checkpoint of the newest one's size, but at least `bytes_min`.
-fn expect_newest_size(engine: &mut Engine<impl Disk>, bytes_min: u64) {
-    let newest = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
-    engine.expect_checkpoint(newest.max(bytes_min));
-}
-
 /// Waits for the event of the read `id`.
 fn take_read<D: Disk>(
     driver: &Driver<D>,
     state: &mut Guard<'_, D>,
     id: u64,
 ) -> Result<Event, Error> {
-    let event = driver.run_until(state, |state| state.reads.get_mut(&id)?.take());
+    let event = driver.run_until(state, Claim::Read, |state| state.reads.get_mut(&id)?.take());
     state.reads.remove(&id);
     event
 }
 
-fn entries_of(event: Event) -> Result<Vec<Entry>, Error> {
-    let Event::Entries { result, .. } = event else {
+/// Waits for the entries of the read `id`.
+fn take_entries<D: Disk>(
+    driver: &Driver<D>,
+    state: &mut Guard<'_, D>,
+    id: u64,
+) -> Result<Vec<Entry>, Error> {
+    let Event::Entries { result, .. } = take_read(driver, state, id)? else {
         unreachable!("a read of entries returns entries")
     };
-    Ok(result?)
+    // After a concurrent truncation, the read can find new entries that are not durable yet.
+    let (mut entries, last) = (result?, driver.durable());
+    let index = entries[0].index;
+    entries.truncate(entries.partition_point(|entry| entry.index <= last));
+    if entries.is_empty() { Err(Error::Beyond { index, last }) } else { Ok(entries) }
 }
 
 #[cfg(test)]

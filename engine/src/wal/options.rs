@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Error;
+use crate::OnDamage;
 use crate::disk::open::Backend;
 use crate::keyring::Keyring;
 
@@ -16,8 +17,9 @@ use crate::keyring::Keyring;
 #[non_exhaustive]
 pub struct Options {
     /// The size of each log file: a multiple of 1 MiB, up to 1 GiB, and by default 64 MiB. It is
-    /// fixed when the log is created. An entry can take almost a quarter of a file, and the log
-    /// keeps three free files ready.
+    /// fixed when the log is created. An entry or an atomic batch can take almost a quarter of a
+    /// file. A new log has one file, and preallocates up to three free ones as it grows. It needs
+    /// space for at least two in order to reuse them.
     pub slot_bytes: u64,
     /// The limit on the total size of the files, at least five times the sum of `slot_bytes` and
     /// `checkpoint_bytes`. The default, 0, means no limit.
@@ -65,12 +67,15 @@ impl Options {
             slots_ready: 1,
             slots_to_free: 1,
             slots_to_keep: 1,
+            starts_small: true,
             // No value is stored outside the log.
             clean_below_percent: 0,
             cache_bytes_max: 0,
             // A read of one entry reads its whole frame.
             frame_bytes_max: 256 << 10,
             tail_bytes_max: 4 << 20,
+            read_frames_bytes_max: 4 << 20,
+            on_damage: OnDamage::RefuseAtEnd,
             defers_verification: true,
             defers_replay: true,
             ..crate::Options::default()

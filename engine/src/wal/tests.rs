@@ -6,6 +6,8 @@ use std::{fs, thread};
 use kit::wait::{self, Deadline};
 
 use super::*;
+use crate::disk::open::open_disk;
+use crate::disk::relay::Relay;
 use crate::fuzzing::IDENTITY;
 
 fn small() -> Options {
@@ -20,12 +22,11 @@ fn refusal(log: &SharedLog<RelayedDisk>) -> String {
 #[test]
 fn background_thread_is_woken_to_start_and_end_and_its_panic_stops_the_log() {
     let (dir, options, _deadline) = (kit::scratch::dir(), small(), Deadline::start());
-    let (disk, _) = open_disk(dir.path(), options.backend).unwrap();
-    let monitor = disk.monitor(&options.for_engine());
-    let (relay, disk, backend) = Relay::to(disk);
+    let lock = DirLock::acquire(dir.path()).unwrap();
+    let (mut background, disk) = Background::start(dir.path(), &options, lock).unwrap();
     // A second relay diverts the wakeups to this test.
     let (diverted, _, mut wakeups) = Relay::to(open_disk(dir.path(), Backend::Syscall).unwrap().0);
-    let background = Background::start(backend, diverted, monitor).unwrap();
+    let relay = std::mem::replace(&mut background.relay, diverted);
     let engine = crate::open(disk, dir.path(), options.for_engine(), IDENTITY).unwrap().engine;
     let log = Arc::new(SharedLog::new(engine, &options, None, Box::new(|| panic!("clock"))));
     background.drive(&log);

@@ -3,7 +3,10 @@
 //! | holder | behavior |
 //! |---|---|
 //! | the running process named in `LOCK` | a node waits 2 s, an inspector not at all; then fail |
-//! | no visible process | probably in-flight I/O of an exited process: both wait up to 10 minutes |
+//! | no visible process, but the directory itself is locked | probably an inspector or another container: a caller that reports its wait waits up to 10 minutes, and any other fails after 2 s |
+//! | any other | in-flight I/O of an exited process: all wait up to 10 minutes |
+//!
+//! No ring registers the lock on the directory itself, so that lock ends with its holder's threads.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -49,13 +52,16 @@ impl fmt::Display for LockWait<'_> {
     }
 }
 
+/// A callback that reports a wait, and can abort it.
+pub(super) type OnWait<'a> = &'a mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>;
+
 /// Locks `file`, the lock file of `dir`. Waits briefly for a running holder, and up to 10 minutes
 /// for the in-flight I/O of an exited one.
 pub(super) fn lock(
     dir: &Path,
     file: &File,
     operation: FlockOperation,
-    on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
+    mut on_wait: Option<OnWait<'_>>,
 ) -> Result<(), OpenError> {
     let lock_error = |source| failed("lock", &dir.join(LOCK), source);
     let is_shared = operation == FlockOperation::NonBlockingLockShared;
@@ -70,10 +76,17 @@ pub(super) fn lock(
                     let (dir, holder) = (dir.display().to_string(), format!(" (pid {pid})"));
                     return Err(OpenError::Locked { dir, holder });
                 }
+                None if on_wait.is_none()
+                    && waited >= RUNNING_WAIT_MAX
+                    && has_hidden_holder(dir, file, operation) =>
+                {
+                    let holder = " by a reader or by a process in another container".to_owned();
+                    return Err(OpenError::Locked { dir: dir.display().to_string(), holder });
+                }
                 None if waited >= EXITED_WAIT_MAX => return Err(lock_error(timeout_error())),
                 None if !waited.is_zero() => {
                     let wait = LockWait { dir, seconds: waited.as_secs() };
-                    if on_wait(&wait).is_break() {
+                    if on_wait.as_mut().is_some_and(|on_wait| on_wait(&wait).is_break()) {
                         return Err(lock_error(io::ErrorKind::Interrupted.into()));
                     }
                 }
@@ -128,10 +141,22 @@ fn pause() -> Duration {
 /// A live PID is not enough: in containers every node may be PID 1, so a dead holder can have the
 /// same PID as this process.
 fn running_holder(file: &File) -> Option<u32> {
+    recorded_pid(file).filter(|pid| has_open(*pid, file))
+}
+
+/// Returns whether the directory itself is locked, and the process named in its lock `file` is not
+/// a zombie whose threads still wait for the device.
+fn has_hidden_holder(dir: &Path, file: &File, operation: FlockOperation) -> bool {
+    let stat =
+        recorded_pid(file).and_then(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok());
+    let is_free = File::open(dir).and_then(|dir| try_lock(&dir, operation)).unwrap_or(true);
+    !is_free && !stat.is_some_and(|stat| is_zombie(&stat))
+}
+
+fn recorded_pid(file: &File) -> Option<u32> {
     let mut text = [0; 16];
     let bytes = file.read_at(&mut text, 0).ok()?;
-    let pid = std::str::from_utf8(&text[..bytes]).ok()?.trim().parse().ok()?;
-    has_open(pid, file).then_some(pid)
+    std::str::from_utf8(&text[..bytes]).ok()?.trim().parse().ok()
 }
 
 /// Returns whether process `pid` has `file` open through a descriptor other than `file` itself.

@@ -51,18 +51,30 @@ impl LogIndex {
     ///
     /// Requires: [`LogIndex::deferred_run`] returns `run`.
     pub(crate) fn index_deferred(&mut self, run: &FrameRun, scan: &Scan) -> Vec<Damage> {
-        assert_eq!(self.deferred.remove(&run.end.last_seq), Some(*run));
-        let at = self.frames.partition_point(|frame| frame.extent.seq < run.end.last_seq);
-        let mut later = self.frames.split_off(at);
-        let live = later.pop_front().expect("a deferred run has live entries");
         let parts = match run.split_after(scan) {
             Some((head, rest)) => parts_of(&head, scan).map(|mut parts| {
-                parts.push(Part { frame: deferred_frame(&rest), deferred: Some((rest, None)) });
+                parts.push(unread_part(rest));
                 parts
             }),
             None => parts_of(run, scan),
         };
-        let parts = parts.unwrap_or_else(|check| vec![invalid_part(*run, check)]);
+        self.replace_deferred(run, parts.unwrap_or_else(|check| vec![invalid_part(*run, check)]))
+    }
+
+    /// Replaces `run` with the two `halves` from [`FrameRun::split_at`], which both stay deferred.
+    ///
+    /// Requires: [`LogIndex::deferred_run`] returns `run`.
+    pub(crate) fn split_deferred(&mut self, run: &FrameRun, halves: (FrameRun, FrameRun)) {
+        self.replace_deferred(run, vec![unread_part(halves.0), unread_part(halves.1)]);
+    }
+
+    /// Replaces `run` with those of its `parts` that have live entries, and returns their
+    /// corruption.
+    fn replace_deferred(&mut self, run: &FrameRun, parts: Vec<Part>) -> Vec<Damage> {
+        assert_eq!(self.deferred.remove(&run.end.last_seq), Some(*run));
+        let at = self.frames.partition_point(|frame| frame.extent.seq < run.end.last_seq);
+        let mut later = self.frames.split_off(at);
+        let live = later.pop_front().expect("a deferred run has live entries");
         let mut damages = Vec::new();
         for Part { frame, deferred } in parts {
             let (first, last) = (frame.first.max(live.first), frame.last.min(live.last));
@@ -129,6 +141,10 @@ fn valid_part(run: &FrameRun, header: &FrameHeader, records: &[Record]) -> Resul
     }
     let frame = FrameRef { first, last, extent: header.extent(), stored: Stored::Entries };
     Ok(Part { frame, deferred: None })
+}
+
+fn unread_part(run: FrameRun) -> Part {
+    Part { frame: deferred_frame(&run), deferred: Some((run, None)) }
 }
 
 fn invalid_part(run: FrameRun, check: Check) -> Part {

@@ -26,7 +26,7 @@ impl Fixture {
     }
 
     fn push(&self, bytes: usize) -> u64 {
-        *self.commit.push(&[vec![0; bytes]], usize::MAX).unwrap().end()
+        *self.commit.push(&[vec![0; bytes]], Atomicity::PerEntry, usize::MAX).unwrap().end()
     }
 
     /// Appends an entry and leads its flush, which is running during the call of `meanwhile`.
@@ -52,7 +52,7 @@ impl Fixture {
 }
 
 fn take(leader: &Leader<'_>) -> Result<(), Error> {
-    Err(Error::Beyond { index: 0, last: leader.take().1 })
+    Err(Error::Beyond { index: 0, last: leader.take().entries.last().map_or(0, |it| it.index) })
 }
 
 fn flushed_upto(waiter: Waiter) -> u64 {
@@ -123,4 +123,35 @@ fn panic_of_the_leader_fails_the_waiting_threads() {
     };
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(lead)).unwrap_err();
     assert!(matches!(waiter.unwrap().join().unwrap(), Err(Error::Io { .. })));
+}
+
+/// The running flush wrote the entry that had index 2 before the truncation.
+#[test]
+fn thread_does_not_join_a_flush_from_before_a_truncation() {
+    let fixture = Fixture::new();
+    fixture.push(SMALL);
+    let waiter = fixture.lead(SMALL, || {
+        fixture.commit.pause().continue_after(0, || {});
+        fixture.waiter(fixture.push(SMALL))
+    });
+    assert_eq!(flushed_upto(waiter), 1);
+}
+
+#[test]
+fn request_needs_a_turn_only_if_a_flush_can_start() {
+    let fixture = Fixture::new();
+    let commit = &fixture.commit;
+    let needs_turn = |bytes| {
+        fixture.push(bytes);
+        commit.request(drop).1
+    };
+    assert!(commit.take_requested(0).is_none());
+    assert_eq!([SMALL, SMALL].map(needs_turn), [true, false]);
+    assert!(commit.take_requested(1).is_none());
+    assert_eq!([LARGE, SMALL, SMALL].map(needs_turn), [true, false, false]);
+    assert!(commit.take_requested(2).is_none());
+    assert_eq!(commit.take_requested(1).unwrap().entries.len(), 5);
+    assert!(needs_turn(SMALL));
+    commit.cancel_request();
+    assert!(commit.take_requested(0).is_none() && needs_turn(SMALL));
 }

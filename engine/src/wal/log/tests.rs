@@ -14,6 +14,7 @@ use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
 use crate::disk::{Class, Completion, FileId, Health, Op, Tag, Wake, relay};
 use crate::fuzzing::IDENTITY;
+use crate::wal::commit::{TERM, Taken};
 use crate::wal::cursor::Cursor;
 
 /// Two payloads of this size do not fit into one frame.
@@ -431,8 +432,8 @@ fn thread_does_not_sleep_on_a_completion_that_follows_its_turn() {
     fixture.settle();
     let (driver, mut state) = (&fixture.log.driver, fixture.log.driver.lock());
     let entries = vec![Entry { index: 4, term: TERM, kind: 0, payload: Bytes::new() }];
-    state.engine.append(Append { write: 4, entries, ..Append::default() });
-    let outcome = driver.run_until(&mut state, |_| {
+    state.append(Taken { entries, batches: Vec::new() });
+    let outcome = driver.run_until(&mut state, Claim::Nothing, |_| {
         fixture.advance();
         (driver.durable() == 4).then_some(())
     });

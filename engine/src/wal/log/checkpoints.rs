@@ -1,0 +1,152 @@
+//! The checkpoints of a [`SharedLog`], and the log start that follows from them.
+
+use super::{READ_BYTES_MAX, SharedLog, take_read};
+use crate::disk::Disk;
+use crate::disk::relay::Claim;
+use crate::wal::commit::TERM;
+use crate::wal::driver::Guard;
+use crate::wal::{Checkpoint, Error};
+use crate::{CheckpointOrigin, Engine, Event, Position, ValueSlots};
+
+impl<D: Disk> SharedLog<D> {
+    pub(crate) fn checkpoint(&self, index: u64, body: &[u8]) -> Result<(), Error> {
+        self.check_state(index, body)?;
+        self.make_durable(index)?;
+        let _checkpoints = self.checkpoints.lock();
+        let mut state = self.driver.lock();
+        if index == newest_index(&state.engine) {
+            return Ok(());
+        }
+        if index > self.driver.durable() {
+            // Another thread has truncated the log.
+            return Err(Error::Beyond { index, last: self.driver.durable() });
+        }
+        state.checkpointing = index;
+        let written = self.write_checkpoint(&mut state, index, CheckpointOrigin::Local, body);
+        state.checkpointing = 0;
+        written?;
+        self.await_space(&mut state)?;
+        // If the disk is too full for the mark, the older checkpoint still records the log start.
+        self.await_start(&mut state).map(drop)
+    }
+
+    pub(crate) fn last_checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
+        let _checkpoints = self.checkpoints.lock();
+        let mut state = self.driver.lock();
+        let Some(info) = state.engine.checkpoints().first().copied() else { return Ok(None) };
+        let mut body = Vec::new();
+        while (body.len() as u64) < info.body_bytes {
+            let id = state.expect_read();
+            state.engine.read_checkpoint(id, info.at.index, body.len() as u64, READ_BYTES_MAX);
+            let Event::CheckpointBytes { result, .. } = take_read(&self.driver, &mut state, id)?
+            else {
+                unreachable!("a read of a checkpoint returns its bytes")
+            };
+            body.extend_from_slice(&result?);
+        }
+        Ok(Some(Checkpoint { index: info.at.index, state: body }))
+    }
+
+    pub(crate) fn trim(&self) -> Result<(), Error> {
+        let _checkpoints = self.checkpoints.lock();
+        self.drop_fallback(&mut self.driver.lock())
+    }
+
+    /// Checks that a checkpoint at `index` can have the state `body`.
+    pub(super) fn check_state(&self, index: u64, body: &[u8]) -> Result<(), Error> {
+        if index == 0 && !body.is_empty() {
+            return Err(Error::Beyond { index, last: self.last_index() });
+        }
+        Ok(())
+    }
+
+    /// Writes a checkpoint, and returns once it is durable.
+    ///
+    /// Requires: the caller holds `self.checkpoints`.
+    pub(super) fn write_checkpoint(
+        &self,
+        state: &mut Guard<'_, D>,
+        index: u64,
+        origin: CheckpointOrigin,
+        mut body: &[u8],
+    ) -> Result<(), Error> {
+        // Free log files and earlier checkpoints give up their space for this one.
+        state.engine.expect_checkpoint(self.checkpoint_bytes.max(body.len() as u64));
+        self.await_space(state)?;
+        state.checkpoint_end = None;
+        let at = Position { index, term: TERM };
+        state.engine.checkpoint_begin(at, origin, body.len() as u64, ValueSlots::default())?;
+        let end = self.driver.run_until(state, Claim::Nothing, |state| {
+            if let Some(end) =
+                state.checkpoint_end.take().map(Ok).or(state.missing_files().map(Err))
+            {
+                return Some(end);
+            }
+            let (part, rest) = body.split_at(state.engine.checkpoint_room(origin).min(body.len()));
+            state.engine.checkpoint_push(origin, part);
+            body = rest;
+            if body.is_empty() {
+                state.engine.checkpoint_finish(origin);
+            }
+            None
+        })?;
+        expect_newest_size(&mut state.engine, self.checkpoint_bytes);
+        match end {
+            Ok(Event::CheckpointFailed { error, .. }) => Err(error.into()),
+            Ok(_) => Ok(()),
+            Err(error) => {
+                state.engine.checkpoint_abort(origin);
+                if origin == CheckpointOrigin::Installed {
+                    // The file may exist, and would replace later entries at the next open.
+                    self.driver.stop(state, error.clone());
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Durably discards everything that the newest checkpoint contains.
+    ///
+    /// Requires: the caller holds `self.checkpoints`.
+    pub(super) fn drop_fallback(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
+        state.engine.drop_fallback();
+        self.await_space(state)?;
+        if self.await_start(state)? { Ok(()) } else { Err(state.full()) }
+    }
+
+    /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
+    /// the next checkpoint has all the space that it can get.
+    fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
+        // After a torn write, the engine frees no log file until a new segment is open.
+        if state.engine.lacks_slots() {
+            state.engine.ensure_open_segment();
+        }
+        self.driver.run_until(state, Claim::Nothing, |state| {
+            let engine = &mut state.engine;
+            let mut is_done = !engine.is_moving_space();
+            if is_done && engine.lacks_slots() && !engine.is_stuck() {
+                // The engine frees the files of an empty log only while no write is in flight.
+                is_done = engine.is_idle() && !engine.leave_full_segment(self.driver.now_us());
+            }
+            state.missing_files().map(Err).or(is_done.then_some(Ok(())))
+        })?
+    }
+
+    /// Waits until the log start is durable. Returns false if the disk is too full to record it.
+    fn await_start(&self, state: &mut Guard<'_, D>) -> Result<bool, Error> {
+        self.driver.run_until(state, Claim::Nothing, |state| {
+            state.engine.is_log_start_durable().map(Ok).or_else(|| state.missing_files().map(Err))
+        })?
+    }
+}
+
+/// Returns the index of the newest checkpoint, or 0.
+pub(super) fn newest_index(engine: &Engine<impl Disk>) -> u64 {
+    engine.checkpoints().first().map_or(0, |newest| newest.at.index)
+}
+
+/// Reserves space for a checkpoint of the newest one's size, but at least `bytes_min`.
+pub(super) fn expect_newest_size(engine: &mut Engine<impl Disk>, bytes_min: u64) {
+    let newest = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
+    engine.expect_checkpoint(newest.max(bytes_min));
+}
