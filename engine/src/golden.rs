@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::checkpoint::bytes::{CheckpointHeader, seal_block};
 use crate::codec::crc;
+use crate::disk::encrypted::Encrypted;
 use crate::disk::simulated::{SimDisk, SimFaults};
 use crate::event::Event;
 use crate::format::*;
@@ -18,13 +19,13 @@ use crate::keyring::{KeyId, Keyring, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::meta;
 use crate::opening::open;
 use crate::options::Options;
-use crate::segment::commit_mark;
 use crate::segment::frame::{
     FrameHeader, LogTag, Predecessor, Record, RecordKind, Staged, decode_records, encode,
     padded_frame_bytes,
 };
 use crate::segment::header::{FirstBlock, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::{commit_mark, start_mark};
 use crate::types::{Append, CheckpointInfo, Entry, HardState, Identity, Meta, Position};
 use crate::values::batch::{ValueBatch, values_in};
 
@@ -191,6 +192,43 @@ fn commit_mark_matches_golden_bytes_and_is_valid_only_in_its_frame() {
     frame[FRAME_HEADER_BYTES] ^= 1;
     assert_eq!(commit_mark::decode(tag, &header, checksum, &frame), 0);
     assert_eq!(decode_records(&header, &frame), Ok(vec![]));
+}
+
+#[test]
+fn start_mark_matches_golden_bytes_and_is_valid_only_in_its_frame() {
+    let (tag, mut frame) = (LogTag::of(LOG_ID), vec![0xFF; BLOCK_BYTES]);
+    let mut header = FrameHeader { kind: FrameKind::Note, replaces: false, ..frame_header() };
+    let (checksum, start) = (encode(tag, &mut header, &[], &mut frame), PREV.last);
+    assert_eq!(start_mark::decode(tag, &header, checksum, &frame), None);
+    start_mark::encode(tag, &header, checksum, start, &mut frame);
+    check("start-mark.bin", &frame);
+    assert_eq!(start_mark::decode(tag, &header, checksum, &frame), Some(start));
+    assert_eq!(start_mark::decode(tag, &header, checksum ^ 1, &frame), None);
+    assert_eq!(start_mark::decode(tag, &frame_header(), checksum, &frame), None);
+    assert_eq!(commit_mark::decode(tag, &header, checksum, &frame), 0);
+}
+
+#[test]
+fn truncate_frame_matches_golden_bytes() {
+    let (tag, mut frame) = (LogTag::of(LOG_ID), vec![0xFF; BLOCK_BYTES]);
+    let at = Position { index: 9, term: 3 };
+    let mut header = FrameHeader { last: at, ..frame_header() };
+    encode(tag, &mut header, &[Staged::Truncate(at)], &mut frame);
+    check("truncate-frame.bin", &frame);
+    let start = FRAME_HEADER_BYTES + RECORD_HEADER_BYTES;
+    let record = Record { kind: RecordKind::Truncate, at, start, bytes: 0, is_intact: true };
+    assert_eq!(decode_records(&header, &frame), Ok(vec![record]));
+}
+
+#[test]
+fn metadata_of_a_wal_matches_golden_bytes() {
+    let stored = meta::private::encode(b"voted for node 2");
+    check("metadata.bin", &stored);
+    assert_eq!(meta::private::decode(&stored), b"voted for node 2");
+    let mut disk = Encrypted::new(SimDisk::new(1, SimFaults::none()).handle());
+    let keyring = TestKeyring::of(&[1]);
+    disk.set_cipher(keyring.unlock(&keyring.generate().unwrap()).unwrap().cipher);
+    check("metadata-encrypted.bin", &disk.encrypt_meta(stored));
 }
 
 #[test]
@@ -549,7 +587,7 @@ fn documented_sizes_and_constants_match_code() {
         format!(
             "{RECORD_ENTRY} ENTRY, {RECORD_RESET} RESET; {RECORD_REPAIR} REPAIR, {RECORD_VALUES} VALUES"
         ),
-        format!("reserved: {RECORD_COMPACT} COMPACT"),
+        format!("{RECORD_TRUNCATE} TRUNCATE; reserved: {RECORD_COMPACT} COMPACT"),
         format!("| flags | {FRAME_FLAG_REPLACES}:"),
         format!("{FRAME_KIND_DATA} DATA, {FRAME_KIND_NOTE} NOTE (no records), {FRAME_KIND_VALUES}"),
         format!("{SEGMENT_KIND_LOG} log; {SEGMENT_KIND_VALUES} values"),

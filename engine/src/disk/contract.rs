@@ -35,7 +35,7 @@ pub(super) enum Call {
     Read,
     /// `fdatasync` of the operation's file.
     Fdatasync,
-    /// `fsync` of a descriptor that the operation has opened.
+    /// `fsync` of a directory.
     Fsync,
     /// `fallocate` of the operation's file, without flags.
     Fallocate,
@@ -75,7 +75,7 @@ pub(super) const CASES: &[Case] = &[
     case(DurableBy::Sync, |file| write(file, WriteSync::Deferred), &[Call::Write]),
     case(Flag, |file| Op::Sync { file }, &[Call::Fdatasync]),
     case(DurableBy::Sync, |file| Op::Sync { file }, &[Call::Fdatasync]),
-    case(Flag, |_| Op::SyncDir { path: String::new() }, &[Call::OpenDirectory, Call::Fsync]),
+    case(Flag, |_| Op::SyncDir { path: String::new() }, &[Call::Fsync]),
     case(Flag, |_| Op::SyncDir { path: "dir".into() }, &[Call::OpenDirectory, Call::Fsync]),
     case(Flag, |_| Op::Rename { from: "file".into(), to: "new".into() }, &[Call::Rename]),
     case(Flag, |_| Op::Remove { path: "file".into() }, &[Call::Unlink]),

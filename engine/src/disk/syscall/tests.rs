@@ -53,7 +53,7 @@ fn pattern(call: Call, file: i32, root: i32) -> (i64, Vec<SeccompCondition>) {
         Call::WriteDsync => (libc::SYS_pwritev2, vec![is(0, file), is(5, libc::RWF_DSYNC)]),
         Call::Read => (libc::SYS_pread64, vec![is(0, file)]),
         Call::Fdatasync => (libc::SYS_fdatasync, vec![is(0, file)]),
-        Call::Fsync => (libc::SYS_fsync, vec![is_not(0, file), is_not(0, root)]),
+        Call::Fsync => (libc::SYS_fsync, vec![is_not(0, file)]),
         Call::Fallocate => (libc::SYS_fallocate, vec![is(0, file), is(1, 0)]),
         Call::Truncate => (libc::SYS_ftruncate, vec![is(0, file)]),
         Call::Open => open(0),

@@ -40,7 +40,7 @@ fn call_of(entry: &RawEntry, file: (Flags, i32), root: i32) -> Call {
         (opcode::Read::CODE, 0) if is_on_file => Call::Read,
         // A length would limit a sync to a part of the file.
         (opcode::Fsync::CODE, DATASYNC) if is_on_file && entry.len == 0 => Call::Fdatasync,
-        (opcode::Fsync::CODE, 0) if is_on_own_fd && entry.len == 0 => Call::Fsync,
+        (opcode::Fsync::CODE, 0) if (is_on_own_fd || is_in_root) && entry.len == 0 => Call::Fsync,
         // The length field holds the mode.
         (opcode::Fallocate::CODE, 0) if is_on_file && entry.len == 0 => Call::Fallocate,
         (opcode::Ftruncate::CODE, 0) if is_on_file => Call::Truncate,
