@@ -5,12 +5,13 @@ import os
 import shlex
 import tempfile
 import unittest
+from collections.abc import Iterable
 from pathlib import Path
 from unittest.mock import Mock
 
 from harness.processes import ROOT
 
-from figures import blocks, charts
+from figures import blocks, charts, log
 from figures.commands import COMMANDS, Command
 from figures.markdown import BLOCK, duration, number, ranged, ratio, replace_blocks, shell
 from figures.results import Results, Unusable
@@ -88,6 +89,38 @@ class StoredResults(unittest.TestCase):
             block(2)
         with self.assertRaises(Unusable):
             block(3, covered_without=2)
+
+    def store_log(self, systems: Iterable[str]) -> None:
+        appended = {"entries_per_s": 5000, "p99_us": 2000, "amplification": None}
+        rows = [(workload, system, appended) for workload in log.WORKLOADS for system in systems]
+        for scale, system in enumerate(["Wal", "raft-engine", "okaywal"], 1):
+            rows.append(("recovery", system, {"first_read_us": 500 * scale}))
+            rows.append(("neighbors", system, {"read_bytes": 2048 * scale}))
+            rows.append(("space", system, {"new_bytes": scale << 20, "paused_bytes": 100 * scale}))
+        rows += [("async", "Wal, 1,000 tasks", {"extra_threads": 2}), ("async", "Wal, 64 threads", {"extra_threads": 66})]
+        report = [{"workload": workload, "system": system, "rounds": [figures]} for workload, system, figures in rows]
+        self.results.write("log", {"output": json.dumps({"rows": report})})
+
+    def test_costs_of_the_logs_are_published_in_their_units(self) -> None:
+        self.store_log(log.SYSTEMS)
+        lines = log.block(self.results).splitlines()
+        for line in [
+            "| One writer: p99 in ms | 2 | 2 | 2 | 2 | 2 | 2 |",
+            "| One writer: device ÷ payload bytes | – | – | – | – | – | – |",
+            "| First read after opening, in ms | 0.5 | 1 | 1.5 |",
+            "| Device reads for 1,000 neighboring entries, in KiB | 2 | 4 | 6 |",
+            "| Disk space of a new log with one entry, in MiB | 1 | 2 | 3 |",
+            "| Disk space per 100-byte entry, synced every 10 ms, in bytes | 100 | 200 | 300 |",
+            "| Peak of extra threads | 66 | 2 |",
+        ]:
+            self.assertIn(line, lines)
+        self.assertIn("holdfast, Wal, atomic", log.plot(self.results))
+
+    def test_logs_are_not_published_without_atomic_appends(self) -> None:
+        self.store_log(log.SYSTEMS.keys() - {"Wal, atomic"})
+        for render in (log.block, log.plot):
+            with self.assertRaisesRegex(Unusable, "Wal, atomic"):
+                render(self.results)
 
     def test_section_is_published_whole_or_not_at_all(self) -> None:
         root, empty = self.results.directory, "<!-- figures:log -->\n<!-- /figures -->\n"

@@ -86,7 +86,11 @@ impl Appends {
         let (device_bytes, started) = (self.device_bytes(), now());
         let (entries, mut latencies) = match system {
             System::Raw => (self.raw(shape, length)?, Vec::new()),
-            System::Holdfast | System::RaftEngine | System::Okaywal | System::Wal => {
+            System::Holdfast
+            | System::RaftEngine
+            | System::Okaywal
+            | System::WalAtomic
+            | System::Wal => {
                 let latencies = match self.blocking.get(&system) {
                     Some(log) => threads(&**log, &self.payload, shape, length)?,
                     None => self.event_loop(shape, length)?,
@@ -96,10 +100,9 @@ impl Appends {
         };
         let entries_per_s = entries / started.elapsed().as_secs_f64();
         let written = self.device_bytes().zip(device_bytes).map(|(after, before)| after - before);
-        latencies.sort_unstable();
         Ok(Appended {
             entries_per_s,
-            p99_us: latencies.get(latencies.len() * 99 / 100).map(|it| it.as_secs_f64() * 1e6),
+            p99_us: p99_us(&mut latencies),
             amplification: written.map(|it| to_f64(it) / (entries * to_f64(ENTRY_BYTES as u64))),
         })
     }
@@ -164,6 +167,12 @@ impl Appends {
         self.raw.flush()?;
         Ok(to_f64(writes) * frames.entries())
     }
+}
+
+/// Returns the p99 of `latencies`, unless there are none.
+pub(crate) fn p99_us(latencies: &mut [Duration]) -> Option<f64> {
+    latencies.sort_unstable();
+    latencies.get(latencies.len() * 99 / 100).map(|it| it.as_secs_f64() * 1e6)
 }
 
 /// Runs each writer on its own thread, and returns the latency of each batch.

@@ -3,7 +3,7 @@
 
 use std::hint::black_box;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -23,7 +23,7 @@ pub(crate) const ENTRY_BYTES: usize = 256;
 /// Size in bytes of each file of a third-party log. The log files of holdfast have the same size.
 const FILE_BYTES: u32 = 64 << 20;
 /// Log growth in bytes that triggers a purge of old files.
-const INTERVAL_BYTES: u64 = 128 << 20;
+pub(crate) const INTERVAL_BYTES: u64 = 128 << 20;
 const BLOCK_BYTES: usize = 4096;
 
 /// A system under test.
@@ -36,12 +36,21 @@ pub(crate) enum System {
     Raw,
     RaftEngine,
     Okaywal,
+    /// `Wal` with `append_atomic`. Like the rivals, it keeps all of a batch in a crash, or none.
+    WalAtomic,
+    /// `Wal` with `append_batch`. A crash can keep a prefix of a batch.
     Wal,
 }
 
 impl System {
-    pub(crate) const ALL: [System; 5] =
-        [System::Holdfast, System::Raw, System::RaftEngine, System::Okaywal, System::Wal];
+    pub(crate) const ALL: [System; 6] = [
+        System::Holdfast,
+        System::Raw,
+        System::RaftEngine,
+        System::Okaywal,
+        System::WalAtomic,
+        System::Wal,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -49,6 +58,7 @@ impl System {
             System::Raw => "raw writes",
             System::RaftEngine => "raft-engine",
             System::Okaywal => "okaywal",
+            System::WalAtomic => "Wal, atomic",
             System::Wal => "Wal",
         }
     }
@@ -59,16 +69,28 @@ impl System {
 
     /// Whether the system is a [`Log`].
     pub(crate) fn is_blocking(self) -> bool {
+        self.is_distinct_log() || self == System::WalAtomic
+    }
+
+    /// Whether the system is a [`Log`] that differs from the others in more than its append call.
+    pub(crate) fn is_distinct_log(self) -> bool {
         self.is_rival() || self == System::Wal
+    }
+
+    /// The directory of this system's log below `dir`.
+    pub(crate) fn directory(self, dir: &Path) -> PathBuf {
+        dir.join(self.name())
     }
 
     /// Opens this system's log below `dir`.
     ///
     /// Requires: the system is blocking.
     pub(crate) fn open(self, dir: &Path, backend: Backend, mode: Mode) -> Result<Box<dyn Log>> {
-        let dir = dir.join(self.name());
+        let dir = self.directory(dir);
         Ok(match self {
-            System::Wal => Box::new(HoldfastWal::open(&dir, backend, mode)?),
+            System::Wal | System::WalAtomic => {
+                Box::new(HoldfastWal::open(&dir, backend, mode, self == System::WalAtomic)?)
+            }
             System::RaftEngine => Box::new(RaftEngine::open(&dir, mode)?),
             System::Okaywal => Box::new(Okaywal::open(&dir, mode)?),
             System::Holdfast | System::Raw => unreachable!("{self:?} has no blocking interface"),
@@ -85,6 +107,8 @@ pub(crate) enum Mode {
     Keep,
     /// Like `Keep`, and opening also reads and verifies every entry of the first writer.
     Replay,
+    /// The log has the default configuration of its library, including the size of its files.
+    Defaults,
 }
 
 /// A log with a blocking interface.
@@ -95,7 +119,9 @@ pub(crate) trait Log: Sync {
     /// The number of entries that were replayed in [`Mode::Replay`].
     fn replayed(&self) -> u64;
 
-    /// Reads and verifies the replayed entry `index`, counted from 1. Returns its size.
+    /// Reads and verifies the entry `index` of the first writer, counted from 1. Returns its size.
+    ///
+    /// Requires: the entry was appended before the log was opened.
     fn read(&self, index: u64) -> Result<usize>;
 }
 
@@ -135,30 +161,41 @@ impl Purges {
     }
 }
 
+/// Opens a `Wal` with the default options.
+pub(crate) fn open_wal(dir: &Path, backend: Backend) -> Result<Wal> {
+    let mut options = engine::wal::Options::default();
+    options.backend = backend;
+    Ok(Wal::open_with(dir, &options)?)
+}
+
 struct HoldfastWal {
     wal: Wal,
+    is_atomic: bool,
     purges: Purges,
     replayed: u64,
 }
 
 impl HoldfastWal {
-    fn open(dir: &Path, backend: Backend, mode: Mode) -> Result<HoldfastWal> {
-        let mut options = engine::wal::Options::default();
-        options.backend = backend;
-        let wal = Wal::open_with(dir, &options)?;
+    fn open(dir: &Path, backend: Backend, mode: Mode, is_atomic: bool) -> Result<HoldfastWal> {
+        let wal = open_wal(dir, backend)?;
         let mut replayed = 0;
         if mode == Mode::Replay {
             for entry in wal.entries(..) {
                 replayed = black_box(entry?).index;
             }
         }
-        Ok(HoldfastWal { wal, purges: Purges::new(mode), replayed })
+        Ok(HoldfastWal { wal, is_atomic, purges: Purges::new(mode), replayed })
     }
 }
 
 impl Log for HoldfastWal {
     fn append(&self, writer: &mut Writer, payloads: &[Bytes]) -> Result<()> {
-        let last = *self.wal.append_batch(payloads)?.end();
+        let indices = if self.is_atomic {
+            self.wal.append_atomic(payloads)?
+        } else {
+            self.wal.append_batch(payloads)?
+        };
+        let last = *indices.end();
         self.wal.sync()?;
         // A writer whose indices are consecutive is alone, and each of its syncs fills a block.
         let is_alone = std::mem::replace(&mut writer.index, last) + payloads.len() as u64 == last;
@@ -201,8 +238,8 @@ impl MessageExt for Indexed {
 impl RaftEngine {
     fn open(dir: &Path, mode: Mode) -> Result<RaftEngine> {
         let recycles = mode == Mode::Recycle;
-        let config = Config {
-            dir: dir.display().to_string(),
+        let defaults = Config { dir: dir.display().to_string(), ..Config::default() };
+        let tuned = Config {
             target_file_size: ReadableSize(FILE_BYTES.into()),
             purge_threshold: ReadableSize(INTERVAL_BYTES),
             // Compression is disabled because the payload is random.
@@ -210,8 +247,9 @@ impl RaftEngine {
             enable_log_recycle: true,
             prefill_for_recycle: recycles,
             prefill_limit: recycles.then_some(ReadableSize(2 * INTERVAL_BYTES)),
-            ..Config::default()
+            ..defaults.clone()
         };
+        let config = if mode == Mode::Defaults { defaults } else { tuned };
         let engine = raft_engine::Engine::open(config)?;
         let (mut replayed, last) = (0, engine.last_index(1).unwrap_or(0));
         while mode == Mode::Replay && replayed < last {
@@ -296,10 +334,13 @@ impl Okaywal {
         // A checkpoint discards a file, so a log that keeps its entries has only one.
         let checkpoint_bytes =
             if mode == Mode::Recycle { u64::from(FILE_BYTES) - (1 << 20) } else { u64::MAX };
-        let config = Configuration::default_for(dir)
-            .preallocate_bytes(FILE_BYTES)
-            .checkpoint_after_bytes(checkpoint_bytes)
-            .buffer_bytes(64 << 10);
+        let mut config = Configuration::default_for(dir);
+        if mode != Mode::Defaults {
+            config = config
+                .preallocate_bytes(FILE_BYTES)
+                .checkpoint_after_bytes(checkpoint_bytes)
+                .buffer_bytes(64 << 10);
+        }
         let positions = Arc::default();
         let manager = Manager { positions: Arc::clone(&positions) };
         let log = Some(config.open(manager)?);

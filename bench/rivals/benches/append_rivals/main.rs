@@ -1,9 +1,9 @@
 //! Compares holdfast's log with raft-engine, okaywal and raw disk writes, using the same entries.
 //!
-//! holdfast appears twice: with one thread that drives its event loop for all writers, as in the
-//! server, and as `Wal` with one thread per writer, like the other logs. A round runs each workload
-//! on all systems in succession, so that they see similar host noise. Ratios are computed per
-//! round.
+//! holdfast appears both with one thread that drives its event loop for all writers, as in the
+//! server, and as `Wal` with one thread per writer, like the other logs. `Wal` appends both plain
+//! and atomic batches; those of the other logs are always atomic. A round runs each workload on all
+//! systems in succession, so that they see similar host noise. Ratios are computed per round.
 
 use std::error::Error;
 use std::io::{Write, stdout};
@@ -15,19 +15,25 @@ use clap::{Parser, ValueEnum};
 use engine::disk::open::Backend;
 
 mod appends;
+mod files;
 mod logs;
 mod reads;
 mod report;
+mod space;
+mod tasks;
 
 use appends::{Appends, Shape};
 use logs::System;
 use reads::Reads;
 use report::{Report, Row};
+use tasks::{Tasks, Writers};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Length of the warm-up round, as a multiple of a measured round.
 const WARM_UP_LENGTHS: u32 = 5;
+/// Payload in each log of the workload `neighbors`, which fills more than two files.
+const NEIGHBORS_BYTES: u64 = 128 << 20;
 
 /// Compares holdfast's log with raft-engine, okaywal and raw durable writes.
 #[derive(Debug, Parser)]
@@ -51,7 +57,7 @@ struct Cli {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "one,together,batches,recovery"
+        default_value = "one,together,batches,recovery,neighbors,space,async"
     )]
     only: Vec<Workload>,
     /// Payload in each log of the workload `recovery`, in MiB
@@ -83,8 +89,14 @@ enum Workload {
     Together,
     /// 16 writers, 64 entries at a time.
     Batches,
-    /// Opens a log, replays it and reads random entries, each with a cold page cache.
+    /// Opens a log, replays it, and reads entries with a cold and a warm page cache.
     Recovery,
+    /// Counts the device bytes that reading 1,000 neighboring entries takes.
+    Neighbors,
+    /// Measures the disk space of a new log, and of a writer that pauses.
+    Space,
+    /// 1,000 async writers beside 64 blocking writers, on `Wal`.
+    Async,
 }
 
 impl Workload {
@@ -93,7 +105,7 @@ impl Workload {
             Workload::One => Some(Shape { name: "one writer", writers: 1, batch: 1 }),
             Workload::Together => Some(Shape { name: "64 writers", writers: 64, batch: 1 }),
             Workload::Batches => Some(Shape { name: "16 x 64", writers: 16, batch: 64 }),
-            Workload::Recovery => None,
+            Workload::Recovery | Workload::Neighbors | Workload::Space | Workload::Async => None,
         }
     }
 }
@@ -108,9 +120,28 @@ fn main() -> Result<()> {
     let systems: Vec<_> =
         System::ALL.into_iter().filter(|it| !cli.alone || !it.is_rival()).collect();
     let mut report = Report { rounds: cli.rounds, ..Report::default() };
+    let logs: Vec<_> = systems.iter().copied().filter(|it| it.is_distinct_log()).collect();
+    // This workload runs first, so that its thread counts include no thread of an earlier one.
+    if cli.only.contains(&Workload::Async) {
+        measure_tasks(&cli, backend, &mut report)?;
+    }
     measure_appends(&cli, backend, &systems, &mut report)?;
     if cli.only.contains(&Workload::Recovery) {
-        measure_reads(&cli, backend, &systems, &mut report)?;
+        let length = Duration::from_millis(cli.millis);
+        let measure = |reads: &Reads, system| reads.measure(system, length);
+        report.reads = measure_reads(&cli, backend, &logs, cli.recovery_mib << 20, measure)?;
+    }
+    if cli.only.contains(&Workload::Neighbors) {
+        report.neighbors =
+            measure_reads(&cli, backend, &logs, NEIGHBORS_BYTES, Reads::neighbor_bytes)?;
+    }
+    if cli.only.contains(&Workload::Space) {
+        let dir = tempfile::tempdir_in(&cli.dir)?;
+        let results = logs.iter().zip(space::measure(dir.path(), backend, &logs)?);
+        report.space = results
+            .map(|(system, space)| Row { name: system.name(), rounds: vec![space] })
+            .collect();
+        report.notes.push("space: one round, with the default configuration of each log".into());
     }
     let text = if cli.json { report.to_json() } else { report.to_string() };
     Ok(write!(stdout(), "{text}")?)
@@ -133,7 +164,7 @@ fn measure_appends(
         for &system in systems {
             appends.measure(shape, system, WARM_UP_LENGTHS * length)?;
         }
-        out.appends.push((shape.name, systems.iter().copied().map(Row::new).collect()));
+        out.appends.push((shape.name, systems.iter().map(|it| Row::new(it.name())).collect()));
     }
     for round in 0..cli.rounds {
         for (shape, (_, rows)) in shapes.iter().zip(&mut out.appends) {
@@ -146,15 +177,34 @@ fn measure_appends(
     Ok(())
 }
 
-fn measure_reads(cli: &Cli, backend: Backend, systems: &[System], out: &mut Report) -> Result<()> {
+/// Fills a log of each system with `bytes` of payload, and runs the rounds of `measure` on them.
+fn measure_reads<T>(
+    cli: &Cli,
+    backend: Backend,
+    systems: &[System],
+    bytes: u64,
+    measure: impl Fn(&Reads, System) -> Result<T>,
+) -> Result<Vec<Row<T>>> {
     let dir = tempfile::tempdir_in(&cli.dir)?;
-    let systems: Vec<_> = systems.iter().copied().filter(|it| it.is_blocking()).collect();
-    let reads = Reads::new(dir.path(), backend, &systems, cli.recovery_mib << 20)?;
-    out.reads = systems.iter().copied().map(Row::new).collect();
+    let reads = Reads::new(dir.path(), backend, systems, bytes)?;
+    let mut rows: Vec<_> = systems.iter().map(|it| Row::new(it.name())).collect();
     for round in 0..cli.rounds {
         for index in round_order(round, systems.len()) {
-            let length = Duration::from_millis(cli.millis);
-            out.reads[index].rounds.push(reads.measure(systems[index], length)?);
+            rows[index].rounds.push(measure(&reads, systems[index])?);
+        }
+    }
+    Ok(rows)
+}
+
+fn measure_tasks(cli: &Cli, backend: Backend, out: &mut Report) -> Result<()> {
+    let dir = tempfile::tempdir_in(&cli.dir)?;
+    let tasks = Tasks::new(dir.path(), backend)?;
+    let length = Duration::from_millis(cli.millis);
+    tasks.measure(Writers::Async, WARM_UP_LENGTHS * length)?;
+    out.tasks = Writers::ALL.iter().map(|it| Row::new(it.name())).collect();
+    for round in 0..cli.rounds {
+        for index in round_order(round, Writers::ALL.len()) {
+            out.tasks[index].rounds.push(tasks.measure(Writers::ALL[index], length)?);
         }
     }
     Ok(())
