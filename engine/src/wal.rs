@@ -120,6 +120,7 @@ mod durable;
 mod error;
 pub(crate) mod log;
 mod options;
+mod process;
 mod read_only;
 
 pub use self::durable::Durable;

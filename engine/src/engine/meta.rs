@@ -108,10 +108,11 @@ impl<D: Disk> Engine<D> {
         self.meta_updates.request = Some(Request::Waiting { change, may_borrow: true });
     }
 
-    /// Returns the result of the last [`Engine::change_meta`], once it is known.
+    /// Returns the result of the last [`Engine::change_meta`], once it is known and the spare file
+    /// has taken back the space that it lent.
     pub(crate) fn meta_change_result(&self) -> Option<Result<(), EngineError>> {
         let Some(Request::Ended(result)) = &self.meta_updates.request else { return None };
-        Some(result.clone())
+        (!self.spare.is_growing()).then(|| result.clone())
     }
 
     /// Returns the application metadata that [`MetaChange::PrivateValue`] has stored. Unlike the

@@ -3,15 +3,16 @@
 //!
 //! Invariant: the directory is released only after all I/O has ended.
 
+use std::mem;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use std::{mem, process};
 
 use super::driver::Clock;
 use super::log::SharedLog;
+use super::process::Process;
 use super::{Error, Options};
 use crate::DirLock;
 use crate::disk::monitor::Monitor;
@@ -27,8 +28,7 @@ pub(super) struct Background {
     control: Arc<Control>,
     pub(super) relay: Arc<Relay>,
     thread: Option<JoinHandle<()>>,
-    /// The process in which the thread runs.
-    process: u32,
+    process: Process,
 }
 
 #[derive(Default)]
@@ -71,7 +71,7 @@ impl Background {
         let thread = thread::Builder::new().name("holdfast-wal".to_owned()).spawn(main);
         let thread = Some(thread.map_err(|source| Error::io("start a thread", source))?);
         let (relay, disk) = is_open.recv().map_err(|_| Error::panicked())??;
-        Ok((Background { control, relay, thread, process: process::id() }, disk))
+        Ok((Background { control, relay, thread, process: Process::current() }, disk))
     }
 
     /// Makes the thread turn the engine of `log` from now on.
@@ -83,7 +83,7 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        if self.process != process::id() {
+        if self.process.check().is_err() {
             return mem::forget(self.thread.take());
         }
         self.control.is_stopping.store(true, Ordering::Release);

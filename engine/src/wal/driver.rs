@@ -8,7 +8,6 @@
 //! the background thread, and that turn wakes all waiting threads.
 
 use std::collections::BTreeMap;
-use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
@@ -19,6 +18,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::Error;
 use super::commit::{GroupCommit, Pause, Taken};
 use super::durable::{Durable, Role, Waiters};
+use super::process::Process;
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
 use crate::{Append, Engine, Event, Options};
@@ -38,8 +38,7 @@ pub(super) struct Driver<D: Disk> {
     waiters: Arc<Waiters>,
     /// `None` if there is no background thread: on a simulated disk, and in a read-only log.
     relay: Option<Arc<Relay>>,
-    /// The process that has the background thread.
-    process: u32,
+    process: Process,
     clock: Clock,
     /// The index of the last durable entry.
     durable: AtomicU64,
@@ -143,20 +142,16 @@ impl<D: Disk> Driver<D> {
             turned: Condvar::new(),
             waiters: Waiters::new(durable),
             relay,
-            process: process::id(),
+            process: Process::current(),
             clock,
             durable: AtomicU64::new(durable),
             is_refusing: AtomicBool::new(false),
         }
     }
 
-    /// Fails in a forked process, which has no background thread and must not write to its parent's
-    /// files.
+    /// Fails in a forked process, unless the log needs no background thread.
     pub(super) fn check_process(&self) -> Result<(), Error> {
-        if self.relay.is_some() && self.process != process::id() {
-            return Err(Error::forked());
-        }
-        Ok(())
+        self.relay.as_ref().map_or(Ok(()), |_| self.process.check())
     }
 
     pub(super) fn lock(&self) -> Guard<'_, D> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::Error;
+use super::process::Process;
 
 /// A notification that an entry is durable, from [`Wal::start_sync`](super::Wal::start_sync) or
 /// [`Wal::when_durable`](super::Wal::when_durable).
@@ -45,7 +46,10 @@ pub(super) enum Role {
 }
 
 /// The notifications of one log.
-pub(super) struct Waiters(Mutex<State>);
+pub(super) struct Waiters {
+    state: Mutex<State>,
+    process: Process,
+}
 
 #[derive(Default)]
 struct State {
@@ -77,6 +81,9 @@ impl Durable {
 
     /// Like [`Durable::wait`], but returns `None` after `timeout`. The call can be repeated.
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Result<(), Error>> {
+        if let Err(error) = self.waiters.process.check() {
+            return Some(Err(error));
+        }
         let bell = Arc::new(Bell::default());
         let waker = Waker::from(Arc::clone(&bell));
         self.check(&waker).or_else(|| {
@@ -92,7 +99,7 @@ impl Durable {
             Progress::Complete(result) => return Some(result.clone()),
         };
         let mut waker = Some(waker.clone());
-        let mut state = self.waiters.0.lock();
+        let mut state = self.waiters.state.lock();
         if let Some((_, registered)) = state.waiting.get_mut(&key) {
             std::mem::swap(registered, &mut waker);
             return None;
@@ -114,7 +121,7 @@ impl Future for Durable {
 impl Drop for Durable {
     fn drop(&mut self) {
         if let Progress::Registered(key) = &self.progress {
-            let mut state = self.waiters.0.lock();
+            let mut state = self.waiters.state.lock();
             let removed = (state.waiting.remove(key), state.failed.remove(key));
             drop(state);
             drop(removed);
@@ -130,11 +137,12 @@ impl fmt::Debug for Durable {
 
 impl Waiters {
     pub(super) fn new(durable: u64) -> Arc<Waiters> {
-        Arc::new(Waiters(Mutex::new(State { durable, ..State::default() })))
+        let state = Mutex::new(State { durable, ..State::default() });
+        Arc::new(Waiters { state, process: Process::current() })
     }
 
     pub(super) fn register(self: &Arc<Self>, index: u64, role: Role) -> Durable {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let progress = if index <= state.durable {
             Progress::Complete(Ok(()))
         } else if let Some(error) = &state.end {
@@ -150,7 +158,7 @@ impl Waiters {
 
     /// Sets the durable index, which a truncation lowers. Adds the wakers to call to `woken`.
     pub(super) fn set_durable(&self, durable: u64, woken: &mut Vec<Waker>) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.durable = durable;
         while let Some(first) = state.waiting.first_entry().filter(|it| it.key().0 <= durable) {
             woken.extend(first.remove().1);
@@ -159,12 +167,12 @@ impl Waiters {
 
     /// Fails the waiting writers.
     pub(super) fn fail_writers(&self, error: &Error, woken: &mut Vec<Waker>) {
-        self.0.lock().fail(|role| role == Role::Writer, error, woken);
+        self.state.lock().fail(|role| role == Role::Writer, error, woken);
     }
 
     /// Fails all current and future waiters. The first error stays.
     pub(super) fn end(&self, error: &Error, woken: &mut Vec<Waker>) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.end.get_or_insert_with(|| error.clone());
         state.fail(|_| true, error, woken);
     }
@@ -222,7 +230,7 @@ mod tests {
         let all = [Role::Reader, Role::Writer].map(|role| waiters.register(1, role));
         waiters.fail_writers(&Error::Full, &mut Vec::new());
         drop(all);
-        let state = waiters.0.lock();
+        let state = waiters.state.lock();
         assert!(state.waiting.is_empty() && state.failed.is_empty());
     }
 }

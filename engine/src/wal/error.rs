@@ -141,11 +141,6 @@ impl Error {
         Error::Full
     }
 
-    /// The error for a call in a process that was forked from the one that opened the log.
-    pub(super) fn forked() -> Error {
-        Error::io("use the log", io::Error::other("it belongs to the parent of this process"))
-    }
-
     /// The error for the threads that wait for a thread that has panicked.
     pub(super) fn panicked() -> Error {
         Error::io("the log has stopped", io::Error::other("one of its threads has panicked"))

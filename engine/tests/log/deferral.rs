@@ -96,8 +96,11 @@ fn deferred_segments_are_read_once_and_only_as_far_as_needed() {
     write(&mut world, 1, ENTRIES);
     wait_for_disk(&mut world);
     assert!(world.try_open().unwrap().report.bytes_deferred > 7 << 20);
-    assert_eq!(reads_for(&mut world, 20, 30), 1);
-    assert_eq!(reads_for(&mut world, 100, 100), 2);
+    for (first, last) in [(20, 30), (100, 100), (300, 300)] {
+        let before = world.disk.counters().bytes_read;
+        assert_eq!(reads_for(&mut world, first, last), 2, "one finds the frame, and one reads it");
+        assert!(world.disk.counters().bytes_read - before < 512 << 10);
+    }
 
     let deferred = world.try_open().unwrap().report.bytes_deferred;
     let before = world.disk.counters().bytes_read;
