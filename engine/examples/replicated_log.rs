@@ -1,96 +1,65 @@
-//! A durable log of text lines on three nodes, built from `engine` and `raft` alone.
+//! A durable log of text lines on three nodes, built from [`engine::Wal`] and `raft` alone.
 //!
 //! ```text
 //! $ cargo run -p holdfast-engine --example replicated_log -- DIR
 //! hello                 you type a line
-//! committed hello       it is durable on at least two nodes
+//! committed hello       it is durable on a majority of the voters
 //! ^C                    or kill -9, or a power cut
 //! $ cargo run -p holdfast-engine --example replicated_log -- DIR
 //! found hello
 //! ```
 //!
-//! Each node is a thread with its own directory, and channels stand in for the network. Start
-//! reading at [`Node::turn`], which passes each library's output to the other. The numbered duties
-//! are those in the documentation of `raft`.
+//! The line `/voters 1 2` changes the membership: the other nodes become learners. A second
+//! argument, such as `3`, leaves that node stopped. If it misses a checkpoint, it catches up from a
+//! snapshot after the next start.
 //!
-//! Each node takes checkpoints, which purge its log. A second argument, such as `3`, leaves that
-//! node stopped. After the next start, it is too far behind for the log, and gets a snapshot. The
-//! members never change; `in_memory.rs` in `raft` shows a membership change.
+//! Each node is a thread with its own directory, and channels stand in for the network. [`Storage`]
+//! maps Raft's durable state to a `Wal`, and [`Node::turn`] is the event loop. The numbered duties
+//! are those in the documentation of `raft`.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
-use std::{env, fs, mem, process, thread};
+use std::{env, iter, process, thread};
 
-use bytes::Bytes;
-use engine::disk::open::{AnyDisk, Backend, open_disk};
-use engine::{
-    Append, CheckpointOrigin, DirLock, Engine, Entry, Event, Identity, Opened, Options, Position,
-    ReadError, Recovered, ValueSlots,
-};
+use bytes::{Buf, Bytes};
+use engine::wal::{Durable, Entry, Options, Wal};
 use raft::{
-    Batch, Config, InstallId, Kind, Link, LoadId, LogId, LogIndex, Membership, Message, Micros,
-    More, NodeId, Raft, ReadToken, Ready, SendId, SnapshotMeta, SnapshotOrder, Stored, Term,
-    WriteNumber,
+    Batch, Config, HardState, Kind, Link, Load, LogId, LogIndex, Membership, Message, Micros, More,
+    NodeId, Raft, Ready, SnapshotMeta, SnapshotOrder, Stored, Term, WriteNumber,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+/// The inboxes of the running nodes.
+type Network = BTreeMap<NodeId, Sender<Input>>;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-/// A channel never breaks, so one connection lasts as long as the process. With sockets, each new
-/// connection needs a new number.
+/// A channel never breaks. With sockets, each new connection needs a new number.
 const LINK: Link = Link(1);
-/// The engine stores an entry's kind as a byte, which is the position in this list.
+/// An entry's kind is stored as its position in this list.
 const KINDS: [Kind; 4] = [Kind::Normal, Kind::Noop, Kind::Membership, Kind::Barrier];
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// The number of entries between two checkpoints.
 const CHECKPOINT_ENTRIES: u64 = 50;
 
-/// What a node receives. A node drops a request's reply channel if the request had no effect, and
-/// the client then tries another node.
 enum Input {
     Peer(NodeId, Message),
-    /// The bytes of a snapshot. They precede the message in which Raft offers them.
-    Snapshot(NodeId, SendId, Bytes),
-    Append(Bytes, Sender<()>),
-    Read(Sender<Vec<Bytes>>),
+    /// A snapshot's state. It precedes the message in which Raft offers the snapshot.
+    Snapshot(SnapshotMeta, Vec<u8>),
+    /// The node drops the reply channel if the request had no effect.
+    Request(Request, Sender<Vec<u8>>),
 }
 
-/// The inboxes of all nodes.
-type Network = BTreeMap<NodeId, Sender<Input>>;
-
-struct Node {
-    engine: Engine<AnyDisk>,
-    raft: Raft,
-    network: Network,
-    /// The state machine: every line that this node has applied.
-    lines: Vec<Bytes>,
-    applied: LogId,
-    /// The proposals whose outcome is not known yet.
-    appends: Vec<(LogId, Sender<()>)>,
-    /// The reads by their tokens, each with its read index once Raft has confirmed one.
-    reads: BTreeMap<u64, (Option<LogIndex>, Sender<Vec<Bytes>>)>,
-    last_token: u64,
-    /// The newest durable checkpoint, which is also the snapshot for a peer.
-    checkpoint: (LogId, Bytes),
-    saving: Option<Saving>,
-    /// The last snapshot that a peer has sent.
-    received: Option<(NodeId, SendId, Bytes)>,
-}
-
-/// A checkpoint that the engine is writing: the node's own state, or a snapshot from the leader.
-struct Saving {
-    last: LogId,
-    origin: CheckpointOrigin,
-    body: Bytes,
-    /// The part of `body` that the engine does not have yet.
-    rest: Option<Bytes>,
-    /// Set while Raft waits for this snapshot.
-    install: Option<InstallId>,
+#[derive(Clone)]
+enum Request {
+    Append(Bytes),
+    /// Answered once the joint membership is committed. Any leader then completes the change.
+    ChangeMembership(Membership),
+    /// Goes through the log, which makes it linearizable. [`Raft::read`] would save that write.
+    Read,
 }
 
 fn main() -> Result<()> {
@@ -106,444 +75,375 @@ fn run(
     input: impl BufRead,
     mut output: impl Write,
 ) -> Result<()> {
-    let channels = NODES.map(|id| (id, channel()));
-    let network: Network = channels.iter().map(|(id, (inbox, _))| (*id, inbox.clone())).collect();
-    for (id, (_, inbox)) in channels.into_iter().filter(|(id, _)| Some(*id) != stopped) {
-        let (dir, network) = (dir.join(format!("node{id}")), network.clone());
+    let (network, nodes) = open(dir, stopped)?;
+    for mut node in nodes {
         thread::spawn(move || {
-            let Err(error) = serve(id, &dir, network, &inbox);
             // Duty 1: after a failed write, only a new start can tell what the disk holds.
-            writeln!(io::stderr(), "node {id}: {error}").ok();
+            let error = iter::repeat_with(|| node.turn()).find_map(Result::err);
+            eprintln!("node {}: {}", node.raft.id(), error.expect("only an error ends the loop"));
             process::exit(1);
         });
     }
-    for line in call(&network, Input::Read) {
-        writeln!(output, "found {}", String::from_utf8_lossy(&line))?;
+    for line in String::from_utf8(call(&network, &Request::Read))?.split_terminator('\n') {
+        writeln!(output, "found {line}")?;
     }
     for line in input.lines() {
         let line = line?;
-        if line.len() > LINE_BYTES_MAX {
+        if let Some(voters) = line.strip_prefix("/voters ") {
+            call(&network, &Request::ChangeMembership(parse_voters(voters)?));
+        } else if line.len() <= LINE_BYTES_MAX {
+            call(&network, &Request::Append(format!("{line}\n").into()));
+        } else {
             return Err(format!("a line has more than {LINE_BYTES_MAX} bytes").into());
         }
-        call(&network, |reply| Input::Append(line.clone().into(), reply));
         writeln!(output, "committed {line}")?;
     }
     // The nodes need no orderly stop: the next start recovers as it does from a crash.
     Ok(())
 }
 
+/// Recovers and connects all nodes except `stopped`.
+fn open(dir: &Path, stopped: Option<NodeId>) -> Result<(Network, Vec<Node>)> {
+    let mut options = Options::default();
+    options.slot_bytes = 4 << 20;
+    let open = |id| Ok(Wal::open_with(dir.join(format!("node{id}")), &options)?);
+    let wals = NODES.into_iter().map(open).collect::<Result<Vec<_>>>()?;
+    Storage::bootstrap(&wals, Membership::of_voters(NODES))?;
+    let running = NODES.into_iter().zip(wals).filter(|(id, _)| Some(*id) != stopped);
+    let running: Vec<_> = running.map(|(id, wal)| (id, wal, channel())).collect();
+    let network: Network = running.iter().map(|(id, _, (to, _))| (*id, to.clone())).collect();
+    let recover = |(id, wal, (_, inbox))| Node::recover(id, wal, inbox, network.clone());
+    let nodes = running.into_iter().map(recover).collect::<Result<_>>()?;
+    Ok((network, nodes))
+}
+
 /// Sends a request to one node after the other, until one answers.
-fn call<T>(network: &Network, request: impl Fn(Sender<T>) -> Input) -> T {
+fn call(network: &Network, request: &Request) -> Vec<u8> {
     loop {
         for inbox in network.values() {
             let (reply, response) = channel();
-            inbox.send(request(reply)).ok();
+            inbox.send(Input::Request(request.clone(), reply)).ok();
             if let Ok(answer) = response.recv() {
                 return answer;
             }
         }
-        // An election is in progress.
+        // An election or a membership change is in progress.
         thread::park_timeout(Duration::from_millis(10));
     }
 }
 
-/// Runs one node until it fails.
-fn serve(id: NodeId, dir: &Path, network: Network, inbox: &Receiver<Input>) -> Result<Infallible> {
-    fs::create_dir_all(dir)?;
-    let _lock = DirLock::acquire(dir)?;
-    let mut node = Node::open(id, dir, network)?;
-    #[expect(clippy::disallowed_methods, reason = "both libraries leave the clock to the caller")]
-    let started = Instant::now();
-    loop {
-        node.turn(inbox, u64::try_from(started.elapsed().as_micros())?)?;
-        // A disk completion ends this wait at once. A server would wait for its sockets too.
-        node.engine.wait(Some(Duration::from_millis(1)));
+fn parse_voters(list: &str) -> Result<Membership> {
+    let ids: Vec<&str> = list.split_whitespace().collect();
+    let (voters, learners): (Vec<_>, _) =
+        NODES.into_iter().partition(|id| ids.contains(&id.to_string().as_str()));
+    if voters.is_empty() || voters.len() != ids.len() {
+        return Err(format!("invalid voters {list:?}; list one or more of 1, 2 and 3").into());
+    }
+    Ok(Membership { learners, ..Membership::of_voters(voters) })
+}
+
+/// Raft's durable state in a [`Wal`]. An entry has the same index in both libraries.
+///
+/// | Raft | `Wal` | Encoding, little-endian |
+/// | --- | --- | --- |
+/// | Hard state | Metadata | Term `u64`, vote `u64` or 0 |
+/// | Entry | Entry | Term `u64`, kind `u8`, payload |
+/// | Snapshot | Checkpoint | Term `u64`, length `u64`, membership, state |
+struct Storage {
+    wal: Wal,
+    /// The writes whose completion Raft has not seen, oldest first.
+    syncs: VecDeque<(WriteNumber, Durable)>,
+}
+
+impl Storage {
+    /// Stores the initial membership as a checkpoint, unless any node has run. A node that loses
+    /// its directory has forgotten its votes, and must not start under a default membership.
+    fn bootstrap(wals: &[Wal], membership: Membership) -> Result<()> {
+        if wals.iter().all(|wal| wal.metadata().is_empty()) {
+            let last = LogId { term: Term(1), index: LogIndex(1) };
+            let checkpoint = encode_checkpoint(&SnapshotMeta { last, membership }, &[]);
+            wals.iter().try_for_each(|wal| wal.reset(last.index.0, &checkpoint))?;
+        }
+        Ok(())
+    }
+
+    /// Returns Raft's stored state, and the state machine at the newest checkpoint.
+    fn recover(wal: Wal) -> Result<(Storage, Stored, Vec<u8>)> {
+        let storage = Storage { wal, syncs: VecDeque::new() };
+        let (meta, state) = storage.snapshot()?;
+        let (log_start, last_index) = (meta.last, LogIndex(storage.wal.last_index()));
+        let applied = log_start.index;
+        let mut stored =
+            Stored { snapshot: meta, log_start, last_index, applied, ..Stored::default() };
+        let mut metadata = Bytes::from(storage.wal.metadata());
+        if !metadata.is_empty() {
+            let (term, vote) = (Term(metadata.try_get_u64_le()?), metadata.try_get_u64_le()?);
+            stored.hard_state = HardState { term, vote: (vote != 0).then_some(NodeId(vote)) };
+        }
+        // A corrupt entry fails the start. A node must never vote with a shorter log than it has
+        // acknowledged.
+        for entry in storage.wal.entries(applied.0 + 1..) {
+            let batch = decode_entry(entry?)?;
+            if stored.terms.last().is_none_or(|(term, _)| *term != batch.term()) {
+                stored.terms.push((batch.term(), batch.first()));
+            }
+            // A membership is in force once it is in the log, committed or not.
+            if batch.kind() == Kind::Membership {
+                stored.memberships.push((batch.first(), decode_membership(&batch.body())?));
+            }
+        }
+        Ok((storage, stored, state))
+    }
+
+    /// Starts a write, whose parts become durable in order. Only the rare parts block.
+    fn write(&mut self, write: &raft::Write) -> Result<()> {
+        if let Some(HardState { term, vote }) = write.hard_state {
+            // `set_metadata` does not sync entries, and must not overtake an earlier write.
+            self.wal.sync()?;
+            let fields = [term.0, vote.map_or(0, |id| id.0)];
+            self.wal.set_metadata(fields.map(u64::to_le_bytes).concat())?;
+        }
+        if let Some(snapshot) = &write.reset {
+            assert_eq!(self.wal.last_index(), snapshot.last.index.0, "`install` has reset the log");
+        }
+        if let Some(from) = write.truncate_from {
+            self.wal.truncate_after(from.prev().0)?;
+        }
+        for batch in &write.batches {
+            let (kind, _) = (0..).zip(KINDS).find(|it| it.1 == batch.kind()).expect("it is listed");
+            let header = [&batch.term().0.to_le_bytes()[..], &[kind]].concat();
+            let entries = batch.entries().map(|(_, payload)| [&header[..], &payload].concat());
+            let indices = self.wal.append_batch(entries.collect::<Vec<_>>())?;
+            assert_eq!(indices, batch.first().0..=batch.last().0);
+        }
+        self.syncs.push_back((write.number, self.wal.start_sync()));
+        Ok(())
+    }
+
+    /// Removes and returns the oldest pending write, if it has become durable.
+    fn pop_durable(&mut self) -> Result<Option<WriteNumber>> {
+        let outcome = self.syncs.front_mut().and_then(|it| it.1.wait_timeout(Duration::ZERO));
+        Ok(outcome.transpose()?.and_then(|()| self.syncs.pop_front()).map(|(number, _)| number))
+    }
+
+    /// Reads the first entries of `load`, or returns `None` if the log has discarded some.
+    fn load(&self, load: Load) -> Result<Option<Vec<Batch>>> {
+        if load.first.0 < self.wal.first_index() || load.last.0 > self.wal.last_index() {
+            return Ok(None);
+        }
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        for entry in self.wal.entries(load.first.0..=load.last.0) {
+            let batch = decode_entry(entry?)?;
+            bytes += batch.bytes();
+            batches.push(batch);
+            if bytes >= load.bytes_max {
+                break;
+            }
+        }
+        Ok(Some(batches))
+    }
+
+    /// Reads the newest checkpoint.
+    fn snapshot(&self) -> Result<(SnapshotMeta, Vec<u8>)> {
+        let checkpoint = self.wal.last_checkpoint()?;
+        let checkpoint = checkpoint.ok_or("the directory has lost its data; leave it stopped")?;
+        let mut bytes = &checkpoint.state[..];
+        let last = LogId { term: Term(bytes.try_get_u64_le()?), index: LogIndex(checkpoint.index) };
+        let length = usize::try_from(bytes.try_get_u64_le()?)?;
+        let (membership, state) = bytes.split_at_checked(length).ok_or("invalid checkpoint")?;
+        Ok((SnapshotMeta { last, membership: decode_membership(membership)? }, state.to_vec()))
+    }
+
+    /// Durably stores the leader's snapshot. The log then starts after the snapshot.
+    fn install(&self, meta: &SnapshotMeta, state: &[u8]) -> Result<()> {
+        let LogId { term, index: LogIndex(index) } = meta.last;
+        if index <= self.wal.last_index() && self.wal.read(index)?.try_get_u64_le()? == term.0 {
+            // The log matches, so later entries must stay: this node may have acknowledged them.
+            self.wal.checkpoint(index, &encode_checkpoint(meta, state))?;
+            Ok(self.wal.trim()?)
+        } else {
+            // One call replaces the log, so no crash leaves conflicting entries after the snapshot.
+            Ok(self.wal.reset(index, &encode_checkpoint(meta, state))?)
+        }
     }
 }
 
+fn encode_checkpoint(meta: &SnapshotMeta, state: &[u8]) -> Vec<u8> {
+    let membership = meta.membership.encode();
+    let header = [meta.last.term.0, membership.len() as u64].map(u64::to_le_bytes);
+    [header.as_flattened(), &membership, state].concat()
+}
+
+fn decode_entry(Entry { index, mut payload, .. }: Entry) -> Result<Batch> {
+    let term = Term(payload.try_get_u64_le()?);
+    let kind = KINDS.get(usize::from(payload.try_get_u8()?)).ok_or("unknown kind of entry")?;
+    Ok(Batch::new(term, LogIndex(index), *kind, &[payload]))
+}
+
+fn decode_membership(bytes: &[u8]) -> Result<Membership> {
+    Ok(Membership::decode(bytes).ok_or("invalid membership")?)
+}
+
+struct Node {
+    raft: Raft,
+    /// The state machine: the concatenation of all applied lines.
+    text: Vec<u8>,
+    storage: Storage,
+    inbox: Receiver<Input>,
+    network: Network,
+    started: Instant,
+    next_tick: Micros,
+    applied: LogId,
+    checkpoint: LogId,
+    received: Option<(SnapshotMeta, Vec<u8>)>,
+    /// The proposals whose outcome is not known yet.
+    proposals: Vec<(LogId, Sender<Vec<u8>>)>,
+}
+
 impl Node {
-    /// Recovers the log, and starts Raft from what the log holds.
-    fn open(id: NodeId, dir: &Path, network: Network) -> Result<Node> {
-        let (disk, _why_not_io_uring) = open_disk(dir, Backend::Auto)?;
-        // The engine uses the random IDs only when it creates the directory.
-        let unique = || u128::from(random()) << 64 | u128::from(random());
-        let identity = Identity { node: id.0, incarnation: unique(), log_id: unique() };
-        let options = Options { slot_bytes: 4 << 20, ..Options::default() };
-        // By default, this fails if an entry is corrupt. A node must never vote with a log that is
-        // shorter than the one that it has acknowledged.
-        let Opened { mut engine, recovered } = engine::open(disk, dir, options, identity)?;
-        let (stored, mut body) = (stored_of(&recovered), Vec::new());
-        if let Some(info) = &recovered.checkpoint {
-            engine.load_checkpoint(info, &mut |bytes| {
-                body.extend_from_slice(bytes);
-                Ok(())
-            })?;
-        }
-        let checkpoint = (stored.snapshot.last, Bytes::from(body));
-        let mut raft = Raft::recover(Config::new(id), stored, random())?;
-        for peer in NODES.into_iter().filter(|peer| *peer != id) {
-            // Duty 3: announce a connection before its first message.
-            raft.peer_up(peer, LINK);
-        }
-        let (applied, lines) = (checkpoint.0, lines_of(&checkpoint.1));
-        let (appends, reads, last_token, saving, received) = Default::default();
+    fn recover(id: NodeId, wal: Wal, inbox: Receiver<Input>, network: Network) -> Result<Node> {
+        let (storage, stored, text) =
+            Storage::recover(wal).map_err(|e| format!("node {id}: {e}"))?;
+        let checkpoint = stored.snapshot.last;
+        let mut raft = Raft::recover(Config::new(id), stored, RandomState::new().hash_one(id))?;
+        // Duty 3: announce a connection before its first message.
+        network.keys().filter(|peer| **peer != id).for_each(|peer| raft.peer_up(*peer, LINK));
         Ok(Node {
-            engine,
             raft,
+            text,
+            storage,
+            inbox,
             network,
-            lines,
-            applied,
-            appends,
-            reads,
-            last_token,
+            #[expect(clippy::disallowed_methods, reason = "Raft leaves the clock to its caller")]
+            started: Instant::now(),
+            next_tick: Micros(0),
+            applied: checkpoint,
             checkpoint,
-            saving,
-            received,
+            received: None,
+            proposals: Vec::new(),
         })
     }
 
-    /// One iteration of the event loop. All appends of a turn share one disk write.
-    fn turn(&mut self, inbox: &Receiver<Input>, now_us: u64) -> Result<()> {
-        for input in inbox.try_iter() {
-            self.accept(input)?;
+    /// One iteration of the event loop. Its proposals share one write.
+    fn turn(&mut self) -> Result<()> {
+        // The timeout polls the syncs. An async server would await them along with its sockets.
+        let first = self.inbox.recv_timeout(Duration::from_millis(1));
+        let inputs: Vec<Input> = first.into_iter().chain(self.inbox.try_iter()).collect();
+        inputs.into_iter().try_for_each(|input| self.accept(input))?;
+        // Duty 1: Raft votes, acknowledges and commits only on the basis of these reports.
+        while let Some(number) = self.storage.pop_durable()? {
+            self.raft.wrote(number);
         }
-        // Duty 6: tick after the messages, so that a pause of this node is not taken for a silent
-        // leader.
-        self.raft.tick(Micros(now_us));
-        let (mut ready, mut events) = (Ready::default(), Vec::new());
-        loop {
-            let more = self.raft.ready(&mut ready);
+        // Duty 6: tick after the messages, so that a pause is not mistaken for a silent leader.
+        let now = Micros(u64::try_from(self.started.elapsed().as_micros())?);
+        if now >= self.next_tick {
+            self.raft.tick(now);
+            self.next_tick = now.plus(self.raft.config().tick.0);
+        }
+        let mut ready = Ready::default();
+        while self.raft.ready(&mut ready) == More::Yes || ready != Ready::default() {
             self.execute(&mut ready)?;
-            self.advance_checkpoint()?;
-            // This submits the queued writes and reads, and collects the completed ones.
-            self.engine.turn(now_us, &mut events)?;
-            if more == More::No && events.is_empty() {
-                break;
-            }
-            events.drain(..).try_for_each(|event| self.report(event))?;
         }
-        self.answer_reads();
-        Ok(())
+        self.checkpoint_if_due()
     }
 
     fn accept(&mut self, input: Input) -> Result<()> {
         match input {
             Input::Peer(from, message) => self.raft.step(from, LINK, message)?,
-            Input::Snapshot(from, send, body) => self.received = Some((from, send, body)),
-            Input::Append(line, reply) => {
+            Input::Snapshot(meta, state) => self.received = Some((meta, state)),
+            Input::Request(request, reply) => {
                 // Only the leader accepts a proposal.
-                if let Ok(entry) = self.raft.propose(line) {
-                    self.appends.push((entry, reply));
-                }
-            }
-            Input::Read(reply) => {
-                self.last_token += 1;
-                if self.raft.read(ReadToken(self.last_token)).is_ok() {
-                    self.reads.insert(self.last_token, (None, reply));
-                }
+                let proposal = match request {
+                    Request::Append(line) => self.raft.propose(line),
+                    Request::ChangeMembership(target) => self.raft.propose_membership(target),
+                    Request::Read => self.raft.propose_noop(),
+                };
+                self.proposals.extend(proposal.map(|id| (id, reply)));
             }
         }
         Ok(())
     }
 
-    /// Does what Raft asks for.
     fn execute(&mut self, ready: &mut Ready) -> Result<()> {
-        // Duty 1: the engine makes writes durable in the order in which it gets them.
-        if let Some(write) = ready.write.take() {
-            self.engine.append(append_of(&write));
-        }
-        // Duty 2: messages need not wait for that write. Raft acknowledges only what `wrote` has
-        // reported, and the leader's write runs in parallel with those of its followers.
+        // Duty 2: messages need not wait for the write, so all nodes write in parallel.
         for envelope in ready.messages.drain(..) {
             self.network[&envelope.to].send(Input::Peer(self.raft.id(), envelope.message)).ok();
         }
-        // Duty 5: an order to stop an install comes before the committed entries.
-        ready.snapshots.drain(..).try_for_each(|order| self.transfer(order))?;
-        // Duty 4: apply in order. After a restart, Raft hands out the log after the checkpoint
-        // again.
-        for batch in ready.committed.drain(..) {
-            self.apply(&batch);
-            self.raft.applied(batch.last());
-        }
+        ready.write.iter().try_for_each(|write| self.storage.write(write))?;
+        // Duty 4: apply in order. After a restart, this replays the log after the checkpoint.
+        ready.committed.iter().for_each(|batch| self.apply(batch));
         // Duty 5: Raft keeps only recent entries in memory, and asks for older ones.
-        for load in ready.loads.drain(..) {
-            self.engine.read_entries(load.id.0, load.first.0, load.last.0, load.bytes_max as usize);
+        for load in &ready.loads {
+            self.raft.loaded(load.id, self.storage.load(*load)?);
         }
-        for read in ready.reads.drain(..) {
-            if let (Some((_, reply)), Ok(index)) = (self.reads.remove(&read.token.0), read.outcome)
-            {
-                self.reads.insert(read.token.0, (Some(index), reply));
-            }
-        }
-        Ok(())
-    }
-
-    /// Tells Raft what the disk has done.
-    fn report(&mut self, event: Event) -> Result<()> {
-        if let Event::Durable { write } = event {
-            self.raft.wrote(WriteNumber(write));
-        } else if let Event::Entries { id, result: Err(ReadError::Gone { .. }) } = event {
-            self.raft.loaded(LoadId(id), None);
-        } else if let Event::Entries { id, result } = event {
-            let batches = result?.into_iter().map(batch_of).collect::<Result<_>>()?;
-            self.raft.loaded(LoadId(id), Some(batches));
-        } else if let Event::LogStart { log_start } = event {
-            self.raft.purged(id_of(log_start));
-        } else if let Event::CheckpointDurable { .. } = event {
-            let saved = self.saving.take().ok_or("no checkpoint was begun")?;
-            self.checkpoint = (saved.last, saved.body);
-            saved.install.map_or(Ok(()), |id| self.install(id))?;
-        } else if let Event::CheckpointFailed { error, .. } = event {
-            return Err(error.into());
-        }
-        Ok(())
-    }
-
-    /// Begins a checkpoint if one is due, and gives the engine as much of it as it can take.
-    fn advance_checkpoint(&mut self) -> Result<()> {
-        // The engine purges the log up to the older of two checkpoints, unless Raft still needs it.
-        self.engine.keep_log_after(Some(self.raft.purge_floor().0));
-        // Duty 4: a checkpoint must not pass this node's durable log.
-        let is_due = self.applied.index.0 >= self.checkpoint.0.index.0 + CHECKPOINT_ENTRIES
-            && self.applied.index <= self.raft.durable_index();
-        if is_due && self.saving.is_none() {
-            let body = self.lines.iter().flat_map(|line| line.iter().chain(b"\n")).copied();
-            self.save(self.applied, body.collect(), None)?;
-        }
-        if let Some(Saving { origin, rest, .. }) = &mut self.saving
-            && let Some(bytes) = rest
-        {
-            let part = bytes.split_to(self.engine.checkpoint_room(*origin).min(bytes.len()));
-            self.engine.checkpoint_push(*origin, &part);
-            if rest.take_if(|rest| rest.is_empty()).is_some() {
-                self.engine.checkpoint_finish(*origin);
-            }
-        }
-        Ok(())
-    }
-
-    fn save(&mut self, last: LogId, body: Bytes, install: Option<InstallId>) -> Result<()> {
-        let origin = install.map_or(CheckpointOrigin::Local, |_| CheckpointOrigin::Installed);
-        // The body contains the whole state, so it refers to no values in the log's files.
-        let (bytes, slots) = (body.len() as u64, ValueSlots::default());
-        self.engine.checkpoint_begin(position_of(last), origin, bytes, slots)?;
-        self.saving = Some(Saving { last, origin, rest: Some(body.clone()), body, install });
-        Ok(())
-    }
-
-    /// Sends or receives a snapshot. A large state would be streamed in parts.
-    fn transfer(&mut self, order: SnapshotOrder) -> Result<()> {
-        match order {
-            // A stopped install can leave a checkpoint that this node has not reached yet.
-            SnapshotOrder::Send { id, peer, .. }
-                if self.checkpoint.0.index > self.applied.index =>
-            {
-                self.raft.snapshot_sent(peer, id, false);
-            }
-            SnapshotOrder::Send { id, peer, .. } => {
-                let (last, body) = self.checkpoint.clone();
-                let sent = self.network[&peer].send(Input::Snapshot(self.raft.id(), id, body));
-                self.raft.snapshot_offered(id, snapshot_at(last));
-                self.raft.snapshot_sent(peer, id, sent.is_ok());
-            }
-            SnapshotOrder::Install { id, meta, from, send } => {
-                let received = self.received.take_if(|it| (it.0, it.1) == (from, send));
-                match (received, &self.saving) {
-                    // An install that Raft has stopped may have stored this snapshot already.
-                    (_, None) if meta.last == self.checkpoint.0 => self.install(id)?,
-                    (Some((.., body)), None) if meta.last.index > self.checkpoint.0.index => {
-                        self.save(meta.last, body, Some(id))?;
-                    }
-                    // The leader tries again.
-                    _ => self.raft.snapshot_received(id, false),
-                }
-            }
-            SnapshotOrder::StopInstalling { id } => {
-                self.saving.as_mut().and_then(|it| it.install.take_if(|install| *install == id));
-            }
-            SnapshotOrder::StopSending { .. } => {}
-        }
-        Ok(())
-    }
-
-    /// Replaces the state with the durable snapshot. Raft then resets the log.
-    fn install(&mut self, id: InstallId) -> Result<()> {
-        (self.applied, self.lines) = (self.checkpoint.0, lines_of(&self.checkpoint.1));
-        if self.appends.iter().any(|(entry, _)| entry.index <= self.applied.index) {
-            // A service would keep its clients' sequence numbers in the state.
-            return Err("a snapshot has hidden whether a line was committed".into());
-        }
-        self.raft.snapshot_received(id, true);
-        Ok(writeln!(io::stderr(), "node {} has installed a snapshot", self.raft.id())?)
+        // An install comes last, because the write and the committed entries precede the snapshot.
+        self.transfer(&ready.snapshots)
     }
 
     fn apply(&mut self, batch: &Batch) {
-        self.applied = LogId { term: batch.term(), index: batch.last() };
         if batch.kind() == Kind::Normal {
-            self.lines.extend(batch.entries().map(|(_, line)| line));
+            self.text.extend_from_slice(&batch.body());
         }
+        self.applied = LogId { term: batch.term(), index: batch.last() };
+        self.raft.applied(batch.last());
         // A proposal has failed if another leader's entry took its index, or if a later term has
         // committed an entry before that index. Only then is a retry safe from appending it twice.
-        let is_decided = |entry: &LogId| entry.index <= batch.last() || entry.term < batch.term();
-        for (entry, reply) in self.appends.extract_if(.., |(entry, _)| is_decided(entry)) {
-            if entry.term == batch.term() {
-                reply.send(()).ok();
+        let is_decided = |id: &LogId| id.index <= batch.last() || id.term < batch.term();
+        for (id, reply) in self.proposals.extract_if(.., |(id, _)| is_decided(id)) {
+            if id.term == batch.term() {
+                let is_read = batch.kind() == Kind::Noop;
+                reply.send(if is_read { self.text.clone() } else { Vec::new() }).ok();
             }
         }
     }
 
-    /// A read is linearizable once the state has every entry up to its read index.
-    fn answer_reads(&mut self) {
-        for (token, (index, reply)) in mem::take(&mut self.reads) {
-            if index.is_some_and(|index| index <= self.raft.applied_index()) {
-                reply.send(self.lines.clone()).ok();
-            } else {
-                self.reads.insert(token, (index, reply));
+    /// Sends and installs snapshots, each in one step. A server would stream a large state.
+    fn transfer(&mut self, orders: &[SnapshotOrder]) -> Result<()> {
+        for order in orders {
+            if let &SnapshotOrder::Send { id, peer, .. } = order {
+                let (meta, state) = self.storage.snapshot()?;
+                self.raft.snapshot_offered(id, meta.clone());
+                let sent = self.network[&peer].send(Input::Snapshot(meta, state));
+                self.raft.snapshot_sent(peer, id, sent.is_ok());
+            } else if let &SnapshotOrder::Install { id, ref meta, .. } = order
+                // Duty 5: the same `Ready` can already cancel the install.
+                && !orders.contains(&SnapshotOrder::StopInstalling { id })
+            {
+                let Some((_, state)) = self.received.take_if(|it| it.0 == *meta) else {
+                    self.raft.snapshot_received(id, false);
+                    continue;
+                };
+                if self.proposals.iter().any(|(id, _)| id.index <= meta.last.index) {
+                    // A service would keep its clients' sequence numbers in the state.
+                    return Err("a snapshot has hidden whether a line was committed".into());
+                }
+                self.storage.install(meta, &state)?;
+                (self.text, self.applied, self.checkpoint) = (state, meta.last, meta.last);
+                self.raft.snapshot_received(id, true);
+                self.raft.purged(meta.last);
+                eprintln!("node {} has installed a snapshot", self.raft.id());
             }
         }
+        Ok(())
     }
-}
 
-/// Converts the recovered log to Raft's initial state.
-fn stored_of(recovered: &Recovered) -> Stored {
-    let engine::HardState { term, vote } = recovered.hard_state;
-    let checkpoint = recovered.checkpoint.map(|info| id_of(info.at)).unwrap_or_default();
-    Stored {
-        hard_state: raft::HardState { term: Term(term), vote: (vote != 0).then_some(NodeId(vote)) },
-        terms: recovered.terms.iter().map(|&(term, first)| (Term(term), LogIndex(first))).collect(),
-        last_index: LogIndex(recovered.last.index),
-        log_start: id_of(recovered.log_start),
-        snapshot: snapshot_at(checkpoint),
-        applied: checkpoint.index,
-        ..Stored::default()
+    fn checkpoint_if_due(&mut self) -> Result<()> {
+        let last = self.applied;
+        let is_due = last.index.0 >= self.checkpoint.index.0 + CHECKPOINT_ENTRIES;
+        // Duty 4: the purge floor waits for this node's disk, and for snapshot transfers.
+        if is_due && last.index <= self.raft.purge_floor() {
+            // The newest membership may not be committed, so store the one at this index.
+            let membership = self.raft.membership_at(last.index).expect("it is in the log").clone();
+            let bytes = encode_checkpoint(&SnapshotMeta { last, membership }, &self.text);
+            self.storage.wal.checkpoint(last.index.0, &bytes)?;
+            // The log keeps the entries after the previous checkpoint.
+            self.raft.purged(self.checkpoint);
+            self.checkpoint = last;
+        }
+        Ok(())
     }
-}
-
-/// If the members could change, a checkpoint would store [`Raft::membership_at`] its index.
-fn snapshot_at(last: LogId) -> SnapshotMeta {
-    SnapshotMeta { last, membership: Membership::of_voters(NODES) }
-}
-
-/// Decodes a checkpoint, in which a newline ends each line.
-fn lines_of(body: &Bytes) -> Vec<Bytes> {
-    let lines = body.split_inclusive(|byte| *byte == b'\n');
-    lines.map(|line| body.slice_ref(&line[..line.len() - 1])).collect()
-}
-
-fn id_of(position: Position) -> LogId {
-    LogId { term: Term(position.term), index: LogIndex(position.index) }
-}
-
-fn position_of(id: LogId) -> Position {
-    Position { index: id.index.0, term: id.term.0 }
-}
-
-/// Converts a write of Raft to one of the engine. Truncation needs no field, because an entry
-/// replaces the entry at its index and all later ones.
-fn append_of(write: &raft::Write) -> Append {
-    let hard_state = write.hard_state.map(|state| engine::HardState {
-        term: state.term.0,
-        vote: state.vote.map_or(0, |id| id.0),
-    });
-    let mut entries = Vec::new();
-    for batch in &write.batches {
-        let (kind, _) = (0..).zip(KINDS).find(|it| it.1 == batch.kind()).expect("all are listed");
-        let term = batch.term().0;
-        entries.extend(batch.entries().map(|(at, payload)| Entry {
-            index: at.0,
-            term,
-            kind,
-            payload,
-        }));
-    }
-    let reset = write.reset.as_ref().map(|snapshot| position_of(snapshot.last));
-    Append { write: write.number.0, hard_state, reset, entries, ..Append::default() }
-}
-
-fn batch_of(entry: Entry) -> Result<Batch> {
-    let kind = *KINDS.get(usize::from(entry.kind)).ok_or("an entry has an unknown kind")?;
-    Ok(Batch::new(Term(entry.term), LogIndex(entry.index), kind, &[entry.payload]))
-}
-
-fn random() -> u64 {
-    RandomState::new().build_hasher().finish()
 }
 
 #[cfg(test)]
-mod tests {
-    use std::io::BufReader;
-    use std::process::{Child, Command, Stdio};
-
-    use super::*;
-
-    /// Makes the test run the program in this directory.
-    const DIR_VARIABLE: &str = "REPLICATED_LOG_DIR";
-    const STOPPED_VARIABLE: &str = "REPLICATED_LOG_STOPPED";
-
-    /// Starts the program without the node `stopped`, or with all nodes for 0.
-    fn start(dir: &Path, stopped: u64) -> Child {
-        Command::new(env::current_exe().unwrap())
-            .args(["--exact", "tests::committed_lines_survive_a_kill", "--format=terse"])
-            .env(DIR_VARIABLE, dir)
-            .env(STOPPED_VARIABLE, stopped.to_string())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap()
-    }
-
-    #[test]
-    fn node_behind_the_log_catches_up_from_a_snapshot() {
-        let _deadline = kit::wait::Deadline::start();
-        let dir = kit::scratch::dir();
-        let run = |stopped, lines: std::ops::Range<u32>| {
-            let mut child = start(dir.path(), stopped);
-            let input: Vec<String> = lines.map(|line| format!("{line}\n")).collect();
-            child.stdin.take().unwrap().write_all(input.concat().as_bytes()).unwrap();
-            let output = child.wait_with_output().unwrap();
-            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
-        };
-        run(3, 0..400);
-        // Nothing commits until node 3 has caught up.
-        let [_, messages] = run(1, 400..410);
-        assert!(messages.contains("node 3 has installed a snapshot"), "{messages}");
-        // Node 3 has the longest log, so it leads and serves the read.
-        let [output, _] = run(2, 0..0);
-        let found =
-            output.lines().filter_map(|line| line.strip_prefix("found ")?.parse::<u32>().ok());
-        assert!(found.eq(0..410), "{output}");
-    }
-
-    #[test]
-    fn committed_lines_survive_a_kill() {
-        let _deadline = kit::wait::Deadline::start();
-        if let Some(dir) = env::var_os(DIR_VARIABLE) {
-            let stopped = Some(NodeId(env::var(STOPPED_VARIABLE).unwrap().parse().unwrap()));
-            return run(Path::new(&dir), stopped, io::stdin().lock(), io::stdout()).unwrap();
-        }
-        let dir = kit::scratch::dir();
-        let mut committed: Vec<String> = Vec::new();
-        for round in 0..3 {
-            let mut child = start(dir.path(), 0);
-            let input: Vec<String> = (0..200).map(|line| format!("{round}-{line:03}\n")).collect();
-            child.stdin.as_mut().unwrap().write_all(input.concat().as_bytes()).unwrap();
-            let (earlier, mut found) = (committed.len(), Vec::new());
-            for line in BufReader::new(child.stdout.take().unwrap()).lines() {
-                match line.unwrap().split_once(' ') {
-                    Some(("found", line)) => found.push(line.to_owned()),
-                    Some(("committed", line)) => committed.push(line.to_owned()),
-                    _ => {}
-                }
-                if committed.len() == earlier + 60 {
-                    child.kill().unwrap();
-                }
-            }
-            child.wait().unwrap();
-            assert!(committed.len() >= earlier + 60, "the program has stopped early");
-            // The lines are in order and unique. One that was in flight at a kill may be present.
-            assert!(found.is_sorted_by(|a, b| a < b), "{found:?}");
-            assert!(committed[..earlier].iter().all(|line| found.contains(line)), "{found:?}");
-        }
-    }
-}
+#[path = "replicated_log/tests.rs"]
+mod tests;
