@@ -111,7 +111,7 @@ pub(crate) struct Log {
     writer: SegmentWriter,
 
     queue: VecDeque<Queued>,
-    /// The number of hard states and resets in `queue`.
+    /// The number of [essential](Queued::is_essential) items in `queue`.
     queued_essential: usize,
     queued_bytes: usize,
     queued_start: Position,
@@ -140,9 +140,10 @@ pub(crate) struct Log {
     marked_committed: u64,
     /// Whether each change of the log start is written at once, in a start mark.
     marks_start: bool,
-    /// The newest log start that a start mark or a segment header records, and a frame that is
-    /// durable once that record is.
-    marked_start: (u64, u64),
+    /// The newest log start that a start mark or a segment header records.
+    marked_start: u64,
+    /// That record is durable once the frame with this sequence number is.
+    marked_start_seq: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
     pace: Pace,
@@ -205,7 +206,8 @@ impl Log {
             committed,
             marked_committed: committed,
             marks_start: false,
-            marked_start: (recovered.recorded_start, last_seq),
+            marked_start: recovered.recorded_start,
+            marked_start_seq: last_seq,
             in_flight: VecDeque::new(),
             committed_at_us: 0,
             idle_since_us: 0,
@@ -391,7 +393,7 @@ impl Log {
     }
 
     /// Returns what the log needs its next file for. This decides whether the log may take one of
-    /// the reserved files, which are kept for hard states and resets. The queue is written in
+    /// the reserved files, which are kept for essential items. The queue is written in
     /// order, so entries queued ahead of such an item may use a reserved file too.
     pub(crate) fn purpose(&self) -> Purpose {
         if self.queued_essential > 0 { Purpose::Essential } else { Purpose::Entries }
@@ -453,15 +455,43 @@ impl Log {
         self.queue.push_back(Queued::End(write));
     }
 
-    /// Queues the write with the number `write`, which removes the entries after `at`.
+    /// Queues the write with the number `write`, which removes the entries after `at`. Entries that
+    /// are still queued are dropped unwritten, so they need no space.
     ///
-    /// Requires: `at` is the log start or a later entry, and is not the last entry.
+    /// Requires: `at` is the log start or a later entry, and is not the last entry. No queued entry
+    /// replaces another.
     pub(crate) fn truncate(&mut self, write: u64, at: Position) {
         assert!((self.queued_start.index..self.queued_last.index).contains(&at.index));
+        let written_last = self.unqueue_after(at.index);
         self.queued_last = at;
-        self.locations.truncate_from(at.index + 1);
-        self.replacements.queue_replacing(at.index + 1);
-        self.queue.extend([Queued::Truncate(at), Queued::End(write)]);
+        if written_last > at.index {
+            self.locations.truncate_from(at.index + 1);
+            self.replacements.queue_replacing(at.index + 1);
+            self.queued_essential += 1;
+            self.queue.push_back(Queued::Truncate(at));
+        }
+        self.queue.push_back(Queued::End(write));
+    }
+
+    /// Drops the queued entries after `last`, and returns the index of the last remaining entry.
+    fn unqueue_after(&mut self, last: u64) -> u64 {
+        let mut remaining = self.queued_last.index;
+        self.queue.retain_mut(|queued| match queued {
+            Queued::Entry(entry) if entry.index > last => {
+                self.queued_bytes -= record_bytes(entry.payload.len());
+                self.replacements.unqueue();
+                remaining -= 1;
+                false
+            }
+            Queued::Batch(batch) => batch.keep_upto(last),
+            Queued::HardState(_)
+            | Queued::Reset(_)
+            | Queued::Truncate(_)
+            | Queued::Entry(_)
+            | Queued::Repair(_)
+            | Queued::End(_) => true,
+        });
+        remaining
     }
 
     /// Makes the log record each change of its start at once, and not only in the next segment
@@ -472,12 +502,12 @@ impl Log {
 
     /// Returns whether a start mark is still to be written.
     pub(crate) fn lacks_start_mark(&self) -> bool {
-        self.marks_start && self.marked_start.0 < self.index.start().index
+        self.marks_start && self.marked_start < self.index.start().index
     }
 
     /// Returns whether the newest start mark is still in flight.
     pub(crate) fn is_marking_start(&self) -> bool {
-        self.marked_start.1 > self.durable_seq
+        self.marked_start_seq > self.durable_seq
     }
 
     /// Queues a write of the unchanged hard state if no segment is open. It may use a reserved
@@ -861,7 +891,7 @@ impl Log {
         if kind == FrameKind::Data {
             self.data_seq = extent.seq;
         } else if self.lacks_start_mark() {
-            self.marked_start = (content.start.index, extent.seq);
+            (self.marked_start, self.marked_start_seq) = (content.start.index, extent.seq);
         }
         self.count(body_bytes, extent.bytes as usize);
         self.track_in_flight(extent.seq, write, now_us);

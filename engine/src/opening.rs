@@ -149,8 +149,11 @@ pub(crate) fn open_read_only<D: Disk>(
     }
     let options = Options { slot_bytes: meta.slot_bytes, ..options }.seeded();
     options.validate()?;
-    let files = opening.slots(&meta)?;
-    let checkpoints = opening.checkpoints(&meta, &mut DiscardSink)?;
+    let (files, checkpoints) = if opening.is_unfinished(&meta)? {
+        Default::default()
+    } else {
+        (opening.slots(&meta)?, opening.checkpoints(&meta, &mut DiscardSink)?)
+    };
     let (log, _) = opening.recover(&meta, &files, &checkpoints, &options)?;
     let corrupt = checkpoints.bad.iter().map(|(index, check)| (checkpoint_path(*index), *check));
     let report = Report { quarantined: corrupt.collect(), ..opening.report };
@@ -270,6 +273,15 @@ impl Opening<'_> {
             self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
         }
         self.io.sync_dir("")
+    }
+
+    /// Whether a crash has interrupted the creation of the directory before [`Opening::make_dirs`]
+    /// was durable.
+    fn is_unfinished(&mut self, meta: &Meta) -> Result<bool, OpenError> {
+        let names = self.io.list("")?;
+        let has_dirs =
+            [SLOT_DIR, CHECKPOINT_DIR].iter().all(|dir| names.iter().any(|it| it == dir));
+        Ok(meta.slots_min == 0 && !has_dirs)
     }
 
     /// Replaces `META` with `next_meta`, if set. If the disk is full, the next startup tries again.

@@ -13,7 +13,8 @@
 //!
 //! # Guarantees
 //!
-//! - Entries are numbered from 1, without gaps. [`Wal::first_index`] never decreases.
+//! - Entries are numbered from 1, without gaps. [`Wal::first_index`] never decreases, not even
+//!   in a crash after the call that has raised it.
 //! - After a crash or a power loss, the log is a prefix of the appended entries. It contains every
 //!   entry that was appended before a successful [`Wal::sync`] began, and all or nothing of each
 //!   [atomic batch](Wal::append_atomic).
@@ -102,6 +103,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::{RangeBounds, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
+use std::thread;
 
 use bytes::Bytes;
 
@@ -141,7 +143,8 @@ pub(crate) const NODE: u64 = u64::MAX;
 pub struct Wal {
     log: Arc<SharedLog<RelayedDisk>>,
     report: Report,
-    _background: Background,
+    /// `None` only while the log is dropped.
+    background: Option<Background>,
 }
 
 /// An entry of the log.
@@ -190,7 +193,7 @@ impl Wal {
         let relay = Some(Arc::clone(&background.relay));
         let log = Arc::new(SharedLog::new(opened.engine, options, relay, background::clock()));
         background.drive(&log);
-        Ok(Wal { log, report: opened.recovered.report, _background: background })
+        Ok(Wal { log, report: opened.recovered.report, background: Some(background) })
     }
 
     /// Opens an existing log for reading. The call modifies nothing, so it works on a read-only
@@ -204,8 +207,9 @@ impl Wal {
 
     /// Appends an entry and returns its index. The entry is durable after the next [`Wal::sync`].
     ///
-    /// The call blocks only to sync earlier entries if more than 4 MiB of them are waiting, and
-    /// during another thread's truncation or reset. After an error, the entry is not appended.
+    /// The call blocks only to sync earlier entries if more than 4 MiB or a quarter of a file are
+    /// waiting, and during another thread's truncation or reset. After an error, the entry is not
+    /// appended.
     pub fn append(&self, payload: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.log.append(&[payload]).map(|indices| *indices.end())
     }
@@ -236,7 +240,7 @@ impl Wal {
     /// After [`Error::Full`], the entries stay queued. Take a checkpoint at [`Wal::durable_index`],
     /// trim the log, and sync again.
     pub fn sync(&self) -> Result<(), Error> {
-        self.log.sync()
+        self.own_log()?.sync()
     }
 
     /// Like [`Wal::sync`], but returns at once. The sync continues if the result is dropped.
@@ -247,14 +251,15 @@ impl Wal {
     /// Returns a notification that [`Wal::durable_index`] has reached `index`. The call starts no
     /// sync, and the entry need not exist yet.
     ///
-    /// The notification fails only if the log stops or is closed.
+    /// The notification fails only if the log stops or is closed. It does not report truncations, so
+    /// the thread that truncates must tell readers that have passed that index.
     pub fn when_durable(&self, index: u64) -> Durable {
         self.log.when_durable(index)
     }
 
     /// Returns the payload of one entry. If the entry is not durable yet, this syncs first.
     pub fn read(&self, index: u64) -> Result<Bytes, Error> {
-        self.log.read(index)
+        self.own_log()?.read(index)
     }
 
     /// Iterates over a range of entries in order, and reads ahead. Entries that are not durable yet
@@ -289,12 +294,12 @@ impl Wal {
     /// checkpoint is already at `index`, the call does nothing. Index 0 can have only an empty
     /// state.
     pub fn checkpoint(&self, index: u64, state: &[u8]) -> Result<(), Error> {
-        self.log.checkpoint(index, state)
+        self.own_log()?.checkpoint(index, state)
     }
 
     /// Returns the newest intact checkpoint, if there is one.
     pub fn last_checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
-        self.log.last_checkpoint()
+        self.own_log()?.last_checkpoint()
     }
 
     /// Durably discards all entries that the newest checkpoint contains, and the checkpoint before
@@ -302,37 +307,41 @@ impl Wal {
     ///
     /// The log keeps the freed files that a steady load would need again, and returns the others to
     /// the file system.
+    ///
+    /// If one large batch has filled the log to its last block and the trim frees no file, the call
+    /// gives [`Error::Full`]. The entries can then reappear after a restart.
     pub fn trim(&self) -> Result<(), Error> {
-        self.log.trim()
+        self.own_log()?.trim()
     }
 
     /// Syncs, and then durably removes the entries after `last`. The next entry gets the index
     /// `last + 1`. The call does nothing if there are no such entries, and fails if a checkpoint
     /// contains one of them.
     ///
-    /// After [`Error::Full`] or [`Error::Io`], the entries may be removed but not durably; repeat the
-    /// call. Release 0.1.5 cannot open a log that has been truncated.
+    /// The call also works on a full log, where it drops the entries that could not be synced, but it
+    /// frees no file. After an error, the entries may be removed but not durably; repeat the call.
+    /// Release 0.1.5 cannot open a log that has been truncated.
     pub fn truncate_after(&self, last: u64) -> Result<(), Error> {
-        self.log.truncate_after(last)
+        self.own_log()?.truncate_after(last)
     }
 
     /// Durably replaces all entries and checkpoints with a checkpoint of `state` at `index`, which
     /// may be beyond the last entry. The next entry gets the index `index + 1`.
     ///
     /// An error or a crash leaves either the new log, or the old one, possibly without its entries
-    /// from `index` on. The call can be repeated: if the newest checkpoint is already at `index`, its
+    /// from `index` on and those that a full log could not sync. The call can be repeated: if the newest checkpoint is already at `index`, its
     /// state stays. An earlier `index` gives [`Error::StaleCheckpoint`].
     pub fn reset(&self, index: u64, state: &[u8]) -> Result<(), Error> {
-        self.log.reset(index, state)
+        self.own_log()?.reset(index, state)
     }
 
     /// Atomically and durably replaces the metadata: one value of up to [`METADATA_BYTES_MAX`] bytes
     /// that no other call changes, such as a vote or a consumer's position.
     ///
-    /// The call takes two flushes, and also works on a full log. It syncs no entries, so sync first if
-    /// the value refers to any.
+    /// The call takes two flushes, and also works on a full log. It syncs no entries, so sync first
+    /// if the value must not become durable before them.
     pub fn set_metadata(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.log.set_metadata(value.as_ref())
+        self.own_log()?.set_metadata(value.as_ref())
     }
 
     /// Returns the value of the last [`Wal::set_metadata`]. It is empty in a new log.
@@ -348,7 +357,12 @@ impl Wal {
 
     /// Syncs, and releases the directory.
     pub fn close(self) -> Result<(), Error> {
-        self.log.finish()
+        self.own_log()?.finish()
+    }
+
+    /// Fails in a forked process, where a thread that no longer exists may hold the log's locks.
+    fn own_log(&self) -> Result<&SharedLog<RelayedDisk>, Error> {
+        self.log.check_process().map(|()| &*self.log)
     }
 }
 
@@ -357,11 +371,23 @@ impl Drop for Wal {
         if self.log.check_process().is_err() {
             return;
         }
+        let (log, background) = (Arc::clone(&self.log), self.background.take());
+        let is_in_waker = background.as_ref().is_some_and(Background::is_current);
         // A panic may have left the log inconsistent, and the next open recovers as after a crash.
-        if !std::thread::panicking() {
-            drop(self.log.finish());
+        let is_intact = !thread::panicking();
+        let close = move || {
+            if is_intact {
+                drop(log.finish());
+            }
+            log.stop(Error::Closed);
+            drop(background);
+        };
+        if is_in_waker {
+            // A waker has dropped the task that owned the log. Closing needs the background thread.
+            drop(thread::Builder::new().spawn(close));
+        } else {
+            close();
         }
-        self.log.stop(Error::Closed);
     }
 }
 

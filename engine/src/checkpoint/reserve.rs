@@ -116,7 +116,7 @@ enum State {
     Missing,
     Creating,
     Ready(SpareFile),
-    /// The file `from`, which reserves space for the next checkpoint, is being extended to `bytes`.
+    /// The file `from`, which reserves space for the next checkpoint, is being resized to `bytes`.
     Growing {
         from: SpareFile,
         bytes: u64,
@@ -354,6 +354,7 @@ impl Spare {
             (State::Creating, Err(_)) if is_full => self.state = State::Missing,
             (State::Growing { from, .. }, Err(_)) if is_full => self.state = State::Ready(from),
             (State::Growing { from, bytes }, Ok(_)) => {
+                // Lending space ends no shortage.
                 self.failure.take_if(|_| bytes >= from.bytes);
                 self.state = State::Ready(SpareFile { file: from.file, bytes });
             }

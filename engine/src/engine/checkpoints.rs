@@ -188,6 +188,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Returns the highest index of a checkpoint that is being written, or whose file is still
+    /// being deleted after an abort.
+    pub(crate) fn checkpoint_in_progress(&self) -> Option<u64> {
+        self.writers.iter().flatten().map(CheckpointWriter::index).max()
+    }
+
     /// Returns how many bytes `checkpoint_push` accepts now. Returns 0 while earlier bytes are
     /// still waiting for the disk, or if no checkpoint with this `origin` is in progress.
     pub fn checkpoint_room(&self, origin: CheckpointOrigin) -> usize {
@@ -235,7 +241,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Deletes the older checkpoint and purges the log up to the newest one, which then has no
-    /// fallback. After a restart, purged entries whose files were not reused can reappear.
+    /// fallback. Unless the log marks its start, as that of a [`crate::Wal`] does, purged entries
+    /// whose files were not reused can reappear after a restart.
     pub fn drop_fallback(&mut self) {
         self.retained.drop_fallback();
     }

@@ -271,9 +271,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a new slot would leave the space that checkpoints and overwrites need.
+    /// Whether a new slot would leave the space that checkpoints, overwrites and `META` need.
     pub(super) fn allows_new_slots(&self) -> bool {
-        self.spare.allows_new_slots() && !self.health().is_low_for_overwrites && self.has_grown()
+        self.spare.allows_new_slots()
+            && !self.health().is_low_for_overwrites
+            && !self.meta_updates.is_changing()
+            && self.has_grown()
     }
 
     /// Whether the log is large enough for another free slot; see [`crate::Options::starts_small`].

@@ -10,8 +10,17 @@ use crate::types::{Entry, HardState, Position};
 pub(crate) struct AtomicBatch {
     pub(crate) first: u64,
     pub(crate) count: usize,
-    /// The size of the entries' records.
+    /// The size of the entries' records, or more after a truncation.
     pub(crate) bytes: usize,
+}
+
+impl AtomicBatch {
+    /// Removes the entries after `last`, and returns whether any remain.
+    pub(super) fn keep_upto(&mut self, last: u64) -> bool {
+        let kept = usize::try_from((last + 1).saturating_sub(self.first));
+        self.count = self.count.min(kept.unwrap_or(usize::MAX));
+        self.count > 0
+    }
 }
 
 /// One queued change.
@@ -31,10 +40,10 @@ pub(super) enum Queued {
 }
 
 impl Queued {
-    /// Returns whether this item is a hard state or a log reset. Such items may be written to the
-    /// reserved log files, so that a full disk does not block them.
+    /// Returns whether this item is a hard state, a reset or a truncation. Such items may be
+    /// written to the reserved log files, so that a full disk does not block them.
     pub(super) fn is_essential(&self) -> bool {
-        matches!(self, Queued::HardState(_) | Queued::Reset(_))
+        matches!(self, Queued::HardState(_) | Queued::Reset(_) | Queued::Truncate(_))
     }
 
     /// Returns the number and the size of the records for which a frame must have room, in order to
@@ -60,8 +69,8 @@ pub(super) struct Replacements {
     /// from the queue into a disk write.
     queued: u64,
     staged: u64,
-    /// The queued entries and resets that replace earlier entries. Each element is the item's queue
-    /// number and the first index that it replaces.
+    /// The queued items that replace earlier entries. Each element is the item's queue number and
+    /// the first index that it replaces, which is 0 for a reset.
     waiting: VecDeque<(u64, u64)>,
 }
 
@@ -76,12 +85,18 @@ impl Replacements {
         self.queued += 1;
     }
 
+    /// Forgets the newest queued entry, which must replace nothing.
+    pub(super) fn unqueue(&mut self) {
+        assert!(self.waiting.back().is_none_or(|(number, _)| *number < self.queued));
+        self.queued -= 1;
+    }
+
     pub(super) fn queue_replacing(&mut self, from: u64) {
         self.queued += 1;
         self.waiting.push_back((self.queued, from));
     }
 
-    /// Returns whether a queued entry or reset replaces the entry at `index`.
+    /// Returns whether a queued item replaces the entry at `index`.
     pub(super) fn will_replace(&self, index: u64) -> bool {
         self.waiting.iter().any(|(number, from)| *number > self.staged && *from <= index)
     }
@@ -91,7 +106,7 @@ impl Replacements {
         self.waiting.iter().map(|(_, from)| *from).filter(|from| *from > 0).min()
     }
 
-    /// Records that the next queued entry or reset was moved into a disk write. Returns whether the
+    /// Records that the next counted item was moved into a disk write. Returns whether the
     /// entry at `index` will be replaced by an item that is still queued.
     pub(super) fn stage(&mut self, index: u64) -> Fate {
         self.staged += 1;

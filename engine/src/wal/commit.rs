@@ -226,6 +226,13 @@ impl GroupCommit {
 }
 
 impl Pause<'_> {
+    /// Takes the queued entries.
+    ///
+    /// Requires: the caller holds the engine's lock, so that the engine gets all entries in order.
+    pub(super) fn take(&self) -> Taken {
+        self.0.take(&mut self.0.queue.lock())
+    }
+
     /// Makes `last` the index of the last entry. No thread sees the old or the new index during
     /// the call of `meanwhile`.
     ///

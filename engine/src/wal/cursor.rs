@@ -2,10 +2,9 @@
 //! the current one.
 
 use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::vec;
 
+use super::log::truncation::Kept;
 use super::log::{PendingRead, SharedLog};
 use super::{Entry, Error};
 use crate::disk::Disk;
@@ -20,8 +19,7 @@ pub(crate) struct Cursor<'a, D: Disk> {
     /// The entries `next..=last` follow `batch`.
     next: u64,
     last: u64,
-    /// The entries after this index were truncated, or appended after the cursor was created.
-    kept: Arc<AtomicU64>,
+    kept: Kept,
     batch_entries: u64,
     ahead: Option<PendingRead<'a, D>>,
 }
@@ -55,17 +53,12 @@ impl<'a, D: Disk> Cursor<'a, D> {
     /// Returns the next entry. Never returns one that has replaced a truncated entry.
     fn next_entry(&mut self) -> Result<Option<Entry>, Error> {
         if self.batch.len() == 0 && self.next <= self.last {
-            self.check_kept(self.next)?;
+            self.kept.check(self.next)?;
             self.fill()?;
         }
         let Some(crate::Entry { index, payload, .. }) = self.batch.next() else { return Ok(None) };
-        self.check_kept(index)?;
+        self.kept.check(index)?;
         Ok(Some(Entry { index, payload }))
-    }
-
-    fn check_kept(&self, index: u64) -> Result<(), Error> {
-        let last = self.kept.load(Ordering::Relaxed);
-        if index > last { Err(Error::Beyond { index, last }) } else { Ok(()) }
     }
 
     fn fill(&mut self) -> Result<(), Error> {

@@ -54,9 +54,7 @@ pub(super) struct State<D: Disk> {
     pub(super) reads: BTreeMap<u64, Option<Event>>,
     /// The event that has ended the checkpoint in progress.
     pub(super) checkpoint_end: Option<Event>,
-    /// The index of the checkpoint in progress, or 0.
-    pub(super) checkpointing: u64,
-    /// The number of the write that holds the last truncation.
+    /// The number of the write that holds the last truncation or reset.
     pub(super) truncation: u64,
     last_read_id: u64,
     last_write: u64,
@@ -126,7 +124,6 @@ impl<D: Disk> Driver<D> {
             engine,
             reads: BTreeMap::new(),
             checkpoint_end: None,
-            checkpointing: 0,
             truncation: 0,
             last_read_id: 0,
             last_write: 0,
@@ -192,7 +189,11 @@ impl<D: Disk> Driver<D> {
 
     /// Makes `last` the index of the last entry, after the engine has queued a truncation or a reset.
     pub(super) fn continue_after(&self, pause: &Pause<'_>, state: &mut State<D>, last: u64) {
-        pause.continue_after(last, || self.publish_durable(state));
+        pause.continue_after(last, || {
+            self.publish_durable(state);
+            // Only a full log truncates entries without syncing them first.
+            self.waiters.fail_writers(last, &Error::Full, &mut state.woken);
+        });
     }
 
     /// Waits until the write with the number `write` is durable.
@@ -212,12 +213,16 @@ impl<D: Disk> Driver<D> {
     ) -> Result<T, Error> {
         self.check_process()?;
         loop {
-            let claimed = if let Some(relay) = &self.relay {
+            let mut claimed = if let Some(relay) = &self.relay {
                 relay.claiming(claim, || self.turn_engine(state)).map(|call| (relay, call))
             } else {
                 self.turn_engine(state);
                 None
             };
+            // A waker runs the application's code, which must not delay or lose a write.
+            if let Some((relay, call)) = claimed.take_if(|_| !state.woken.is_empty()) {
+                relay.pass_on(call);
+            }
             wake(state);
             let result = state.failure.clone().map(Err).or_else(|| outcome(state).map(Ok));
             match (result, claimed) {
@@ -289,7 +294,7 @@ impl<D: Disk> Driver<D> {
         } else if let Some(error) = state.obstacle() {
             // In this order, a concurrent request either fails here or causes another turn.
             self.commit.cancel_request();
-            self.waiters.fail_writers(&error, &mut state.woken);
+            self.waiters.fail_writers(0, &error, &mut state.woken);
         }
         self.is_refusing.store(state.refusal().is_some(), Ordering::Relaxed);
         self.turned.notify_all();

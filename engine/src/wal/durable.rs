@@ -165,22 +165,27 @@ impl Waiters {
         }
     }
 
-    /// Fails the waiting writers.
-    pub(super) fn fail_writers(&self, error: &Error, woken: &mut Vec<Waker>) {
-        self.state.lock().fail(|role| role == Role::Writer, error, woken);
+    /// Fails the writers that wait for an entry after `last`.
+    pub(super) fn fail_writers(&self, last: u64, error: &Error, woken: &mut Vec<Waker>) {
+        self.state.lock().fail(|index, role| index > last && role == Role::Writer, error, woken);
     }
 
     /// Fails all current and future waiters. The first error stays.
     pub(super) fn end(&self, error: &Error, woken: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         state.end.get_or_insert_with(|| error.clone());
-        state.fail(|_| true, error, woken);
+        state.fail(|_, _| true, error, woken);
     }
 }
 
 impl State {
-    fn fail(&mut self, is_failed: impl Fn(Role) -> bool, error: &Error, woken: &mut Vec<Waker>) {
-        for (key, (_, waker)) in self.waiting.extract_if(.., |_, (role, _)| is_failed(*role)) {
+    fn fail(
+        &mut self,
+        is_failed: impl Fn(u64, Role) -> bool,
+        error: &Error,
+        woken: &mut Vec<Waker>,
+    ) {
+        for (key, (_, waker)) in self.waiting.extract_if(.., |key, it| is_failed(key.0, it.0)) {
             self.failed.insert(key, error.clone());
             woken.extend(waker);
         }
@@ -208,7 +213,7 @@ mod tests {
         let mut all = [1, 2, 3].map(|index| waiters.register(index, Role::Writer));
         waiters.set_durable(2, woken);
         waiters.set_durable(0, woken);
-        waiters.fail_writers(&Error::Full, woken);
+        waiters.fail_writers(0, &Error::Full, woken);
         waiters.set_durable(3, woken);
         assert_eq!(all.each_mut().map(result_of), [Some(true), Some(true), Some(false)]);
     }
@@ -217,7 +222,7 @@ mod tests {
     fn reader_outlasts_a_full_log_but_not_its_end() {
         let (waiters, woken) = (Waiters::new(0), &mut Vec::new());
         let mut reader = waiters.register(1, Role::Reader);
-        waiters.fail_writers(&Error::Full, woken);
+        waiters.fail_writers(0, &Error::Full, woken);
         assert_eq!(result_of(&mut reader), None);
         waiters.end(&Error::Closed, woken);
         assert_eq!((woken.len(), result_of(&mut reader)), (1, Some(false)));
@@ -228,7 +233,7 @@ mod tests {
     fn dropped_notifications_leave_nothing_behind() {
         let waiters = Waiters::new(0);
         let all = [Role::Reader, Role::Writer].map(|role| waiters.register(1, role));
-        waiters.fail_writers(&Error::Full, &mut Vec::new());
+        waiters.fail_writers(0, &Error::Full, &mut Vec::new());
         drop(all);
         let state = waiters.state.lock();
         assert!(state.waiting.is_empty() && state.failed.is_empty());

@@ -21,7 +21,7 @@ use crate::segment::frame::record_bytes;
 use crate::{Engine, Entry, Event, OnDamage, Report};
 
 mod checkpoints;
-mod truncation;
+pub(super) mod truncation;
 
 /// An append syncs first if more than this is queued, which bounds the memory of unsynced entries.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
@@ -34,8 +34,8 @@ pub(crate) struct SharedLog<D: Disk> {
     checkpoints: Mutex<()>,
     /// Held while a thread waits for its change of `META`.
     meta: Mutex<()>,
-    /// For each cursor, the last index that no truncation has removed since its creation.
-    cursors: Mutex<Vec<Weak<AtomicU64>>>,
+    /// The [`Kept`](truncation::Kept) index of each cursor and each checkpoint call.
+    tracked: Mutex<Vec<Weak<AtomicU64>>>,
     limits: crate::Options,
     /// See [`Options::checkpoint_bytes`].
     checkpoint_bytes: u64,
@@ -64,7 +64,7 @@ impl<D: Disk> SharedLog<D> {
             driver: Driver::new(engine, &limits, relay, clock),
             checkpoints: Mutex::new(()),
             meta: Mutex::new(()),
-            cursors: Mutex::default(),
+            tracked: Mutex::default(),
             limits,
             checkpoint_bytes: options.checkpoint_bytes,
         }
@@ -178,13 +178,22 @@ impl<D: Disk> SharedLog<D> {
         if value.len() > METADATA_BYTES_MAX {
             return Err(Error::TooLarge { bytes: value.len(), bytes_max: METADATA_BYTES_MAX });
         }
-        self.change_meta(MetaChange::PrivateValue(value.to_vec()))
+        let change = || self.change_meta(MetaChange::PrivateValue(value.to_vec()));
+        match change() {
+            Err(Error::Full) => {
+                // A running checkpoint has the spare file, which lends space to `META`.
+                let _checkpoints = self.checkpoints.lock();
+                change()
+            }
+            result => result,
+        }
     }
 
     /// Syncs, and waits until the log has recorded that its last write is durable.
     pub(crate) fn finish(&self) -> Result<(), Error> {
         self.sync()?;
         let mut state = self.driver.lock();
+        self.await_truncation(&mut state)?;
         state.engine.prepare_close();
         self.driver.run_until(&mut state, Claim::LogWrite, |state| {
             (state.engine.is_idle() || state.engine.is_stuck()).then_some(())

@@ -11,20 +11,17 @@ use crate::{CheckpointOrigin, Engine, Event, Position, ValueSlots};
 impl<D: Disk> SharedLog<D> {
     pub(crate) fn checkpoint(&self, index: u64, body: &[u8]) -> Result<(), Error> {
         self.check_state(index, body)?;
+        let (kept, _) = self.track_last_index();
         self.make_durable(index)?;
         let _checkpoints = self.checkpoints.lock();
         let mut state = self.driver.lock();
         if index == newest_index(&state.engine) {
             return Ok(());
         }
-        if index > self.driver.durable() {
-            // Another thread has truncated the log.
-            return Err(Error::Beyond { index, last: self.driver.durable() });
-        }
-        state.checkpointing = index;
-        let written = self.write_checkpoint(&mut state, index, CheckpointOrigin::Local, body);
-        state.checkpointing = 0;
-        written?;
+        self.prepare_checkpoint(&mut state, body)?;
+        // Another thread may have truncated the log while this one was waiting.
+        kept.check(index)?;
+        self.write_checkpoint(&mut state, index, CheckpointOrigin::Local, body)?;
         self.await_space(&mut state)?;
         // If the disk is too full for the mark, the older checkpoint still records the log start.
         self.await_start(&mut state).map(drop)
@@ -60,9 +57,24 @@ impl<D: Disk> SharedLog<D> {
         Ok(())
     }
 
-    /// Writes a checkpoint, and returns once it is durable.
+    /// Waits until an aborted checkpoint has ended, and until free log files and earlier checkpoints
+    /// have given up their space for `body`.
     ///
     /// Requires: the caller holds `self.checkpoints`.
+    pub(super) fn prepare_checkpoint(
+        &self,
+        state: &mut Guard<'_, D>,
+        body: &[u8],
+    ) -> Result<(), Error> {
+        self.driver.run_until(state, Claim::Nothing, |state| {
+            let has_ended = state.engine.checkpoint_in_progress().is_none();
+            state.missing_files().map(Err).or(has_ended.then_some(Ok(())))
+        })??;
+        state.engine.expect_checkpoint(self.checkpoint_bytes.max(body.len() as u64));
+        self.await_space(state)
+    }
+
+    /// Writes a [prepared](SharedLog::prepare_checkpoint) checkpoint, and returns once it is durable.
     pub(super) fn write_checkpoint(
         &self,
         state: &mut Guard<'_, D>,
@@ -70,9 +82,6 @@ impl<D: Disk> SharedLog<D> {
         origin: CheckpointOrigin,
         mut body: &[u8],
     ) -> Result<(), Error> {
-        // Free log files and earlier checkpoints give up their space for this one.
-        state.engine.expect_checkpoint(self.checkpoint_bytes.max(body.len() as u64));
-        self.await_space(state)?;
         state.checkpoint_end = None;
         let at = Position { index, term: TERM };
         state.engine.checkpoint_begin(at, origin, body.len() as u64, ValueSlots::default())?;

@@ -10,10 +10,12 @@ use std::thread::{self, JoinHandle};
 use kit::wait::{self, Deadline};
 
 use super::*;
+use crate::Position;
 use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
 use crate::disk::{Class, Completion, FileId, Health, Op, Tag, Wake, relay};
 use crate::fuzzing::IDENTITY;
+use crate::log::queue::AtomicBatch;
 use crate::wal::commit::{TERM, Taken};
 use crate::wal::cursor::Cursor;
 
@@ -460,4 +462,104 @@ fn background_thread_is_awake_in_time_to_confirm_a_write() {
     let sync = fixture.begin(Log::sync);
     assert!(log.turn_in_background() <= confirm_after, "a write in flight needs no wakeup");
     fixture.complete(sync).unwrap();
+}
+
+/// Regression: the reset took the failure of the aborted checkpoint for its own, and left a
+/// checkpoint that replaced later entries at the next open.
+#[test]
+fn reset_waits_for_an_aborted_checkpoint() {
+    let (fixture, _) = Fixture::with_background();
+    let call = fixture.begin(|log| log.checkpoint(2, b"aborted"));
+    fixture.set_missing(true);
+    fixture.log.driver.turn(&mut fixture.log.driver.lock());
+    assert_fails(call.join().unwrap(), ErrorKind::NotFound);
+    fixture.set_missing(false);
+    assert!(matches!(fixture.log.truncate_after(1), Err(Error::Checkpointed { .. })));
+    let log = Arc::clone(&fixture.log);
+    let call = thread::spawn(move || log.reset(500, b"installed"));
+    wait::until("the reset begins", || fixture.log.checkpoints.is_locked() || call.is_finished());
+    fixture.complete(call).unwrap();
+    assert_eq!((fixture.log.first_index(), fixture.log.last_index()), (501, 500));
+}
+
+#[test]
+fn checkpoint_in_progress_prevents_a_truncation_of_its_entries() {
+    let (fixture, _) = Fixture::with_background();
+    let call = fixture.begin(|log| log.checkpoint(2, b"state"));
+    let result = fixture.log.truncate_after(1);
+    assert!(matches!(result, Err(Error::Checkpointed { index: 1, checkpoint: 2 })), "{result:?}");
+    fixture.complete(call).unwrap();
+}
+
+#[test]
+fn checkpoint_fails_if_its_entry_is_replaced_while_it_waits() {
+    let fixture = Fixture::new(&small());
+    let log = &*fixture.log;
+    fixture.append(3, 1);
+    thread::scope(|scope| {
+        let running = log.checkpoints.lock();
+        let call = scope.spawn(|| log.checkpoint(3, b"stale"));
+        wait::until("the call has synced", || log.durable_index() == 3);
+        log.truncate_after(2).unwrap();
+        fixture.append(1, 1);
+        log.sync().unwrap();
+        drop(running);
+        assert!(matches!(call.join().unwrap(), Err(Error::Beyond { index: 3, last: 2 })));
+    });
+}
+
+/// Regression: both calls first synced the entries that they would discard, and failed forever.
+#[test]
+fn truncation_and_reset_drop_the_entries_that_a_full_log_cannot_sync() {
+    type Call = fn(&Log, u64) -> u64;
+    let calls: [Call; 4] = [
+        |log, durable| log.truncate_after(durable).map(|()| durable).unwrap(),
+        |log, _| log.truncate_after(3).map(|()| 3).unwrap(),
+        |log, _| log.reset(3, b"state").map(|()| 3).unwrap(),
+        |log, _| log.reset(9_000, b"state").map(|()| 9_000).unwrap(),
+    ];
+    for call in calls {
+        let options = Options { space_bytes_max: 6 << 20, ..small() };
+        let fixture = Fixture::new(&options);
+        fixture.append(2_000, 3_900);
+        assert!(matches!(fixture.log.sync(), Err(Error::Full)));
+        let mut unsynced = fixture.log.start_sync();
+        let last = call(&fixture.log, fixture.log.durable_index());
+        assert!(matches!(unsynced.wait_timeout(Duration::ZERO), Some(Err(Error::Full))));
+        assert_eq!((fixture.log.last_index(), fixture.log.durable_index()), (last, last));
+        fixture.device.crash_drop_all();
+        assert_eq!(Fixture::open_on(fixture.device, &options, None).log.last_index(), last);
+    }
+}
+
+/// The entries after the truncation must not count as part of the batch.
+#[test]
+fn truncation_shortens_a_queued_atomic_batch() {
+    let fixture = Fixture::new(&small());
+    let (driver, mut state) = (&fixture.log.driver, fixture.log.driver.lock());
+    state.engine.change_meta(MetaChange::RaiseFormat);
+    driver
+        .run_until(&mut state, Claim::Nothing, |it| it.engine.meta_change_result())
+        .unwrap()
+        .unwrap();
+    let entry = |index, bytes| Entry { index, term: TERM, kind: 0, payload: vec![7; bytes].into() };
+    let batches = vec![AtomicBatch { first: 1, count: 9, bytes: 9 * record_bytes(1) }];
+    state.append(Taken { entries: (1..=9).map(|index| entry(index, 1)).collect(), batches });
+    let write = state.next_write();
+    state.engine.truncate(write, Position { index: 1, term: TERM });
+    let entries = (2..=9).map(|index| entry(index, LARGE)).collect();
+    let write = state.append(Taken { entries, batches: Vec::new() });
+    driver.await_write(&mut state, write).unwrap();
+    assert_eq!((driver.durable(), state.engine.status().frames), (9, 8));
+}
+
+/// An entry that reuses a truncated index must not count as durable.
+#[test]
+fn queued_truncation_lowers_the_durable_index_at_once() {
+    let fixture = Fixture::new(&small());
+    fixture.append(4, 1);
+    fixture.log.truncate_after(3).unwrap();
+    let engine = &mut fixture.log.driver.lock().engine;
+    engine.truncate(u64::MAX, Position { index: 1, term: TERM });
+    assert_eq!((engine.durable().0.index, engine.durable_index_kept()), (3, 1));
 }

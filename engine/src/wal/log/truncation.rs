@@ -1,11 +1,10 @@
 //! The calls that move the end of a [`SharedLog`]: truncations and resets.
 //!
-//! Invariant: each of them pauses appends and syncs first. Every sync and notification for an entry
-//! from before the call therefore succeeds, and none confuses that entry with a later one at the
-//! same index.
+//! Invariant: each of them pauses appends and syncs first, so no sync or notification confuses an
+//! entry with a later one at the same index. Only a full log drops entries without writing them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use super::SharedLog;
 use super::checkpoints::newest_index;
@@ -14,11 +13,14 @@ use crate::engine::MetaChange;
 use crate::format::NUMBER_MAX;
 use crate::wal::Error;
 use crate::wal::commit::{Pause, TERM};
-use crate::wal::driver::State;
-use crate::{Append, CheckpointOrigin, Position};
+use crate::wal::driver::Guard;
+use crate::{Append, CheckpointOrigin, Engine, Position};
 
 /// The highest index of a reset. The rest of the format's range is for the entries after it.
 const RESET_INDEX_MAX: u64 = NUMBER_MAX.div_ceil(2);
+
+/// The last index of the log at some time, which each later truncation lowers.
+pub(in crate::wal) struct Kept(Arc<AtomicU64>);
 
 impl<D: Disk> SharedLog<D> {
     pub(crate) fn truncate_after(&self, last: u64) -> Result<(), Error> {
@@ -38,10 +40,12 @@ impl<D: Disk> SharedLog<D> {
         if index < newest {
             return Err(Error::StaleCheckpoint { index, newest });
         }
-        self.sync()?;
-        self.truncate_paused(&pause, if index == newest { index } else { index - 1 })?;
+        let last = if index == newest { index } else { index - 1 };
+        let synced = self.sync_unless_full()?;
+        self.truncate_paused(&pause, last.min(synced))?;
         let mut state = self.driver.lock();
         if index > newest {
+            self.prepare_checkpoint(&mut state, body)?;
             self.write_checkpoint(&mut state, index, CheckpointOrigin::Installed, body)?;
             let (write, reset) = (state.next_write(), Some(Position { index, term: TERM }));
             state.engine.append(Append { write, reset, ..Append::default() });
@@ -52,49 +56,70 @@ impl<D: Disk> SharedLog<D> {
         self.drop_fallback(&mut state)
     }
 
-    /// Returns a cell that each later truncation lowers, and its initial value: the last index.
-    pub(in crate::wal) fn track_last_index(&self) -> (Arc<AtomicU64>, u64) {
-        let mut cursors = self.cursors.lock();
+    /// Starts to track which entries no truncation removes. Also returns the last index.
+    pub(in crate::wal) fn track_last_index(&self) -> (Kept, u64) {
+        let mut tracked = self.tracked.lock();
         let last = self.last_index();
         let kept = Arc::new(AtomicU64::new(last));
-        cursors.retain(|cursor| cursor.strong_count() > 0);
-        cursors.push(Arc::downgrade(&kept));
-        (kept, last)
+        tracked.retain(|it| it.strong_count() > 0);
+        tracked.push(Arc::downgrade(&kept));
+        (Kept(kept), last)
     }
 
-    /// Also waits for an earlier truncation or reset that a full disk has left in the queue.
+    /// Also waits for an earlier truncation or reset that has failed, and is still queued.
     fn truncate_paused(&self, pause: &Pause<'_>, last: u64) -> Result<(), Error> {
         if last < self.last_index() {
             self.prepare_truncation(last)?;
             let mut state = self.driver.lock();
-            check_after_checkpoints(&state, last)?;
+            check_after_checkpoints(&state.engine, last)?;
+            state.append(pause.take());
             state.truncation = state.next_write();
             let (write, term) = (state.truncation, if last == 0 { 0 } else { TERM });
             state.engine.truncate(write, Position { index: last, term });
-            let cursors = self.cursors.lock();
-            for kept in cursors.iter().filter_map(std::sync::Weak::upgrade) {
+            let tracked = self.tracked.lock();
+            for kept in tracked.iter().filter_map(Weak::upgrade) {
                 kept.fetch_min(last, Ordering::Relaxed);
             }
             self.driver.continue_after(pause, &mut state, last);
         }
-        let mut state = self.driver.lock();
+        self.await_truncation(&mut self.driver.lock())
+    }
+
+    /// Waits until the last truncation or reset is durable.
+    pub(super) fn await_truncation(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
         let write = state.truncation;
-        self.driver.await_write(&mut state, write)
+        self.driver.await_write(state, write)
     }
 
     fn prepare_truncation(&self, last: u64) -> Result<(), Error> {
         let is_format_raised = {
-            let state = self.driver.lock();
-            check_after_checkpoints(&state, last)?;
-            state.engine.meta().may_have_tombstones()
+            let engine = &self.driver.lock().engine;
+            check_after_checkpoints(engine, last)?;
+            engine.meta().may_have_tombstones()
         };
-        self.sync()?;
+        self.sync_unless_full()?;
         if is_format_raised { Ok(()) } else { self.change_meta(MetaChange::RaiseFormat) }
+    }
+
+    /// Syncs as many entries as the log has room for, and returns the index of the last of them.
+    fn sync_unless_full(&self) -> Result<u64, Error> {
+        match self.sync() {
+            Ok(()) | Err(Error::Full) => Ok(self.durable_index()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Kept {
+    /// Fails if the entry `index` was truncated, or was appended after the tracking began.
+    pub(in crate::wal) fn check(&self, index: u64) -> Result<(), Error> {
+        let last = self.0.load(Ordering::Relaxed);
+        if index > last { Err(Error::Beyond { index, last }) } else { Ok(()) }
     }
 }
 
 /// Checks that no checkpoint, durable or in progress, contains an entry after `last`.
-fn check_after_checkpoints<D: Disk>(state: &State<D>, last: u64) -> Result<(), Error> {
-    let checkpoint = newest_index(&state.engine).max(state.checkpointing);
+fn check_after_checkpoints(engine: &Engine<impl Disk>, last: u64) -> Result<(), Error> {
+    let checkpoint = newest_index(engine).max(engine.checkpoint_in_progress().unwrap_or(0));
     if last < checkpoint { Err(Error::Checkpointed { index: last, checkpoint }) } else { Ok(()) }
 }
