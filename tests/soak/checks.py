@@ -221,6 +221,9 @@ def fuzzing() -> Iterator[Check]:
 
 def project_checks() -> Iterator[Check]:
     yield Check("client-features", 'scripts/check-features --run "$HOLDFAST"', 120)
+    openraft = "cargo test --package holdfast-openraft --features openraft"
+    check = Check("openraft", openraft, 120, needs_build=False, preparation=f"{openraft} --no-run")
+    yield replace(check, unread=UNREAD_BY_RUST_TESTS, is_search=True)
     yield Check("semver", "scripts/check-semver", 600, needs_build=False, preparation="scripts/check-semver --build-only")
     yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
     yield Check("log-operations", 'scripts/check-logs operations --bin "$PROGRAMS" --scale 0.2', 60)

@@ -15,6 +15,7 @@ use super::{Package, assert_no_violations, packages};
 #[rustfmt::skip]
 const ALLOWED: &[(&str, &[&str])] = &[
     ("engine", &[]),
+    ("engine/openraft", &["engine"]),
     ("raft", &[]),
     ("protocol", &[]),
     ("tls", &[]),
