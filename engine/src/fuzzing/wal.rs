@@ -1,26 +1,34 @@
 //! Runs a script against the blocking log on a simulated disk, two bytes per step.
 //!
 //! At every disk operation, the harness saves the disk and what the log has acknowledged so
-//! far. After a power loss at any such point, the log must open and contain all of that.
+//! far. After a power loss at any such point, the log must open and contain all of that. A call
+//! that was in progress must have all its effects or none. A read-only open must find the same log.
 
-use std::mem;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{iter, mem};
 
-use parking_lot::Mutex;
+use bytes::Bytes;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
+use self::model::{Contents, Model};
 use super::keyring::TestKeyring;
-use super::world::IDENTITY;
+use crate::Identity;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
 use crate::disk::{Class, Completion, Disk, Op, Tag, forward_queries};
 use crate::random::Random;
-use crate::wal::cursor::Cursor;
 use crate::wal::log::SharedLog;
-use crate::wal::{Error, Options};
+use crate::wal::{Error, METADATA_BYTES_MAX, NODE, Options};
+
+mod model;
 
 const STEPS_MAX: usize = 64;
 const SLOT_BYTES: u64 = 64 << 10;
+/// The limit of an atomic batch in a file of [`SLOT_BYTES`].
+const ATOMIC_BYTES_MAX: usize = (16 << 10) - 128;
+const DIR: &str = "data";
+const IDENTITY: Identity = Identity { node: NODE, ..super::world::IDENTITY };
 
 /// What the scripts have covered.
 #[derive(Clone, Copy, Default, Debug)]
@@ -29,10 +37,23 @@ pub struct WalCounters {
     pub images: u64,
     /// Recoveries that truncated a torn write.
     pub torn: u64,
-    /// Recoveries of a trimmed log whose files were reused.
+    /// Recoveries of a trimmed log whose files were reused or returned.
     pub reused_after_trim: u64,
     /// Appends that found the log full.
     pub full: u64,
+    /// Torn writes that began with an atomic batch of several entries.
+    pub torn_atomic: u64,
+    /// Recoveries of a log that had discarded entries.
+    pub trimmed: u64,
+    /// Read-only opens that were compared with a writable one.
+    pub read_only: u64,
+    /// Power losses during a truncation that left the old log, and those that left the new one.
+    pub in_truncation: [u64; 2],
+    /// Power losses during a reset that left the old log, and those that left the new one.
+    pub in_reset: [u64; 2],
+    /// Power losses during a change of the metadata that left the old value, and those that left
+    /// the new one.
+    pub in_metadata: [u64; 2],
 }
 
 /// Runs a script, and panics if the log loses or invents data.
@@ -44,32 +65,47 @@ pub(super) fn run(script: &[u8]) {
 /// Panics if the log loses or invents data.
 pub fn wal_crash_images(seed: u64, counters: &mut WalCounters) {
     let mut random = Random::new([seed, 0]);
-    let script: Vec<u8> = (0..2 * STEPS_MAX).map(|_| random.nonzero().to_le_bytes()[0]).collect();
+    let mut script: Vec<u8> =
+        (0..2 * STEPS_MAX).map(|_| random.nonzero().to_le_bytes()[0]).collect();
+    // A uniform script writes too little to fill the log or to reuse its files.
+    if seed % 2 == 1 {
+        for step in script.chunks_exact_mut(4) {
+            (step[0], step[1]) = (step[0] % 12, step[1] | 0xc0);
+        }
+    }
     *counters = Harness { counters: *counters, ..Harness::new(&script) }.run(&script, true);
 }
 
-/// The highest indices for which a sync and a checkpoint have returned.
-#[derive(Clone, Copy, Default)]
-struct Acknowledged {
-    entry: u64,
-    checkpoint: u64,
+/// The logs that a power loss may leave.
+#[derive(Clone, Default)]
+struct Expected {
+    model: Model,
+    change: Option<Change>,
+}
+
+/// A call in progress that replaces acknowledged data.
+#[derive(Clone)]
+struct Change {
+    /// The log after the call.
+    after: Model,
+    /// A variant of the old log that the call may leave.
+    halfway: Option<Model>,
+    counter: fn(&mut WalCounters) -> &mut [u64; 2],
 }
 
 /// The crash points since the log was opened.
 #[derive(Default)]
 struct History {
-    acknowledged: Acknowledged,
-    points: Vec<(SimImage, Acknowledged)>,
+    expected: Expected,
+    points: Vec<(SimImage, Expected)>,
 }
 
 struct Harness {
     device: SimDisk,
     options: Options,
     history: Arc<Mutex<History>>,
-    /// The appended payloads, in order.
-    payloads: Vec<Vec<u8>>,
-    /// The number of opens, which makes salts and payloads unique.
-    opens: u64,
+    /// The number of opens and payloads, which makes each salt and payload unique.
+    stamps: u64,
     counters: WalCounters,
 }
 
@@ -87,24 +123,27 @@ impl Harness {
             ..Options::default()
         };
         let device = SimDisk::new(script.len() as u64, SimFaults::none());
-        let (history, payloads, counters) = Default::default();
-        Harness { device, options, history, payloads, opens: 0, counters }
+        let (history, counters) = Default::default();
+        Harness { device, options, history, stamps: 0, counters }
     }
 
     fn run(mut self, script: &[u8], checks_every_point: bool) -> WalCounters {
-        let mut log = self.open_and_check(Acknowledged::default());
+        let mut log = self.open_and_check(&Expected::default());
         let steps = script.chunks_exact(2).take(STEPS_MAX).map(|step| (step[0] % 32, step[1]));
         for (op, amount) in steps.chain([(31, 0)]) {
+            let before_end = |count: u8| log.last_index().saturating_sub((amount % count).into());
             match op {
-                0..=15 => self.append(&log, amount),
+                0..=11 => self.append(&log, amount, op >= 8),
+                12 | 13 => self.truncate(&log, before_end(16)),
+                14 => self.reset(&log, before_end(8) + u64::from(amount / 32)),
+                15 => self.set_metadata(&log, amount),
                 16..=21 => self.sync(&log),
-                22..=24 => {
-                    self.checkpoint(&log, log.last_index().saturating_sub((amount % 4).into()));
-                }
-                25..=27 => log.trim().expect("a trim succeeds"),
+                22..=24 => self.checkpoint(&log, before_end(4)),
+                25..=27 => self.trim(&log),
                 28 | 29 => {
                     self.sync(&log);
-                    self.check_entries(&log);
+                    let found = Contents::of(&log);
+                    self.model().check(&found).expect("an open log equals its model");
                 }
                 _ => {
                     if op == 30 {
@@ -112,23 +151,40 @@ impl Harness {
                         log.finish().expect("a log closes");
                     }
                     log = self.crash(amount, checks_every_point);
-                    self.payloads.truncate(position(log.last_index()));
                 }
             }
         }
         self.counters
     }
 
-    fn append(&mut self, log: &Log, amount: u8) {
-        let payload = |number: usize| {
-            let stamp = self.opens << 32 | (self.payloads.len() + number) as u64;
-            stamp.to_le_bytes().repeat(usize::from(amount) * 7)
+    /// The guard must be dropped before the next call of the log.
+    fn model(&self) -> MappedMutexGuard<'_, Model> {
+        MutexGuard::map(self.history.lock(), |history| &mut history.expected.model)
+    }
+
+    fn payload(&mut self, bytes: usize) -> Bytes {
+        self.stamps += 1;
+        Bytes::from(self.stamps.to_le_bytes().repeat(bytes / 8))
+    }
+
+    fn append(&mut self, log: &Log, amount: u8, is_atomic: bool) {
+        let amount = usize::from(amount);
+        let (count, bytes) = if is_atomic {
+            // The largest batches need a frame of their own, and few fit into the rest of a file.
+            let count = 2 + amount % 4;
+            (count, (ATOMIC_BYTES_MAX / count / 16 - 2) * (1 + amount / 32) / 8 * 16)
+        } else {
+            (1 + amount % 3, amount * 56)
         };
-        let batch: Vec<Vec<u8>> = (0..=usize::from(amount % 3)).map(payload).collect();
-        match log.append(&batch) {
+        let batch: Vec<Bytes> = iter::repeat_with(|| self.payload(bytes)).take(count).collect();
+        match if is_atomic { log.append_atomic(&batch) } else { log.append(&batch) } {
             Ok(indices) => {
-                assert_eq!(position(*indices.start()), self.payloads.len() + 1);
-                self.payloads.extend(batch);
+                let mut model = self.model();
+                assert_eq!(*indices.start(), model.last() + 1);
+                model.append(batch, is_atomic);
+                // The append may have synced earlier entries.
+                model.durable = model.durable.max(log.durable_index());
+                assert!(!model.is_continued(log.durable_index()), "half a batch is durable");
             }
             Err(Error::Full) => {
                 self.counters.full += 1;
@@ -138,96 +194,155 @@ impl Harness {
         }
     }
 
-    fn sync(&mut self, log: &Log) {
+    fn sync(&self, log: &Log) {
         if let Err(Error::Full) = log.sync() {
             self.make_room(log);
         }
         log.sync().expect("a sync succeeds once there is room");
-        self.history.lock().acknowledged.entry = log.last_index();
+        self.model().durable = log.last_index();
     }
 
     /// Does what the error of a full log advises.
-    fn make_room(&mut self, log: &Log) {
+    fn make_room(&self, log: &Log) {
         assert!(self.options.space_bytes_max > 0, "an unlimited log is full");
         self.checkpoint(log, log.durable_index());
-        log.trim().expect("a full log can be trimmed");
+        self.trim(log);
         log.sync().expect("a trim makes room for the queued entries");
         self.checkpoint(log, log.last_index());
-        log.trim().expect("a full log can be trimmed");
+        self.trim(log);
         log.append(&[] as &[&[u8]]).expect("a trim makes room");
     }
 
-    fn checkpoint(&mut self, log: &Log, index: u64) {
-        let index =
-            index.max(log.last_checkpoint().expect("it is intact").map_or(0, |it| it.index));
-        log.checkpoint(index, &self.state_at(index)).expect("a checkpoint succeeds");
-        let acknowledged = &mut self.history.lock().acknowledged;
-        *acknowledged = Acknowledged { entry: acknowledged.entry.max(index), checkpoint: index };
+    fn checkpoint(&self, log: &Log, index: u64) {
+        let index = index.max(self.model().checkpoint);
+        let state = self.model().state_at(index);
+        log.checkpoint(index, &state).expect("a checkpoint succeeds");
+        let (discarded, mut model) = (log.first_index() - 1, self.model());
+        assert!(discarded >= model.discarded, "a discarded entry is back");
+        (model.discarded, model.checkpoint) = (discarded, index);
+        model.durable = model.durable.max(index);
     }
 
-    /// The application's state: a checksum of each entry.
-    fn state_at(&self, index: u64) -> Vec<u8> {
-        let payloads = &self.payloads[..position(index)];
-        payloads.iter().flat_map(|payload| crate::crc(payload).to_le_bytes()).collect()
+    fn trim(&self, log: &Log) {
+        log.trim().expect("a trim succeeds");
+        let (discarded, mut model) = (log.first_index() - 1, self.model());
+        assert_eq!(discarded, model.checkpoint, "a trim discards all that it can");
+        model.discarded = discarded;
+    }
+
+    fn truncate(&self, log: &Log, last: u64) {
+        let model = self.model().clone();
+        if last < model.checkpoint {
+            assert!(matches!(log.truncate_after(last), Err(Error::Checkpointed { .. })));
+        } else if last < model.last() {
+            let after = model.truncated(last);
+            let change = Change { after, halfway: None, counter: |it| &mut it.in_truncation };
+            self.change(log, change, || log.truncate_after(last));
+        }
+    }
+
+    fn reset(&mut self, log: &Log, index: u64) {
+        let (foreign, model) = (self.payload(8), self.model().clone());
+        let index = index.max(model.checkpoint);
+        let halfway = Some(model.truncated(index.saturating_sub(1).max(model.checkpoint)));
+        let after = model.reset(index, foreign);
+        let state = after.state_at(index);
+        let change = Change { after, halfway, counter: |it| &mut it.in_reset };
+        self.change(log, change, || log.reset(index, &state));
+    }
+
+    fn set_metadata(&mut self, log: &Log, amount: u8) {
+        let value = self.payload(METADATA_BYTES_MAX.min(16 * usize::from(amount)));
+        let mut after = self.model().clone();
+        after.metadata = value.to_vec();
+        let change = Change { after, halfway: None, counter: |it| &mut it.in_metadata };
+        self.change(log, change, || log.set_metadata(&value));
+    }
+
+    /// Allows the outcomes of `change` while `call` runs, and afterwards only its result.
+    fn change(&self, log: &Log, change: Change, call: impl FnOnce() -> Result<(), Error>) {
+        self.history.lock().expected.change = Some(change.clone());
+        call().expect("a change succeeds");
+        assert_eq!(log.last_index(), change.after.last());
+        self.history.lock().expected = Expected { model: change.after, change: None };
     }
 
     /// Loses power at the point `back` operations ago, and returns the recovered log.
     fn crash(&mut self, back: u8, checks_every_point: bool) -> Log {
-        let History { acknowledged, mut points } = mem::take(&mut *self.history.lock());
-        points.push((self.device.snapshot(), acknowledged));
-        for (image, acknowledged) in points.iter().filter(|_| checks_every_point) {
+        let History { expected, mut points } = mem::take(&mut *self.history.lock());
+        points.push((self.device.snapshot(), expected));
+        for (image, expected) in points.iter().filter(|_| checks_every_point) {
             for crash in [SimDisk::crash_keep_all, SimDisk::crash_drop_all, SimDisk::crash] {
                 self.device.restore(image);
                 crash(&self.device);
-                let log = self.open_and_check(*acknowledged);
+                let log = self.open_and_check(expected);
                 // A full log must be able to make room, even with a torn write at its end.
                 if self.options.space_bytes_max > 0 {
                     self.make_room(&log);
                 }
             }
         }
-        let (image, acknowledged) =
-            &points[points.len().saturating_sub(1 + usize::from(back % 16))];
+        let (image, expected) = &points[points.len().saturating_sub(1 + usize::from(back % 16))];
         self.device.restore(image);
         self.device.crash();
-        self.open_and_check(*acknowledged)
+        self.open_and_check(expected)
     }
 
-    fn open_and_check(&mut self, acknowledged: Acknowledged) -> Log {
-        self.opens += 1;
-        *self.history.lock() = History { acknowledged, points: Vec::new() };
+    fn open_and_check(&mut self, expected: &Expected) -> Log {
+        let read_only = self.read_only();
+        self.stamps += 1;
+        *self.history.lock() = History { expected: expected.clone(), points: Vec::new() };
         let (device, history) = (self.device.clone(), Arc::clone(&self.history));
         let disk = RecordingDisk { disk: device.handle(), device: device.clone(), history };
-        let options = crate::Options { seed: [1, self.opens], ..self.options.for_engine() };
-        let opened = crate::open(disk, Path::new("data"), options, IDENTITY).expect("a log opens");
-        let report = &opened.recovered.report;
-        self.counters.images += 1;
-        self.counters.torn += u64::from(report.torn.is_some());
-        self.counters.reused_after_trim += u64::from(report.lost_segment.is_some());
+        let options = crate::Options { seed: [1, self.stamps], ..self.options.for_engine() };
+        let opened = crate::open(disk, Path::new(DIR), options, IDENTITY).expect("a log opens");
         let log =
             SharedLog::new(opened.engine, &self.options, None, Box::new(move || device.now_us()));
 
-        let checkpoint = log.last_checkpoint().expect("it is intact").unwrap_or_default();
-        assert!(log.last_index() >= acknowledged.entry, "a synced entry is lost");
-        assert!(checkpoint.index >= acknowledged.checkpoint, "a checkpoint is lost");
-        assert!(log.first_index() <= checkpoint.index + 1, "the log does not reach its checkpoint");
-        assert!(checkpoint.state == self.state_at(checkpoint.index), "a checkpoint has changed");
-        self.check_entries(&log);
-        // All that recovery has returned is durable.
-        let recovered = Acknowledged { entry: log.last_index(), checkpoint: checkpoint.index };
-        self.history.lock().acknowledged = recovered;
+        let (found, report) = (Contents::of(&log), &opened.recovered.report);
+        let model = self.check(expected, &found);
+        assert!(!report.has_damage(), "a power loss has corrupted the log: {report}");
+        match read_only {
+            Ok(contents) => {
+                assert!(contents == found, "a read-only open finds another log");
+                self.counters.read_only += 1;
+            }
+            Err(error) => assert!(opened.recovered.created, "a read-only open failed: {error}"),
+        }
+        let is_atomic_next = expected.model.is_continued(model.last() + 1);
+        self.counters.images += 1;
+        self.counters.torn += u64::from(report.torn.is_some());
+        self.counters.torn_atomic += u64::from(report.torn.is_some() && is_atomic_next);
+        self.counters.trimmed += u64::from(expected.model.discarded > 0);
+        self.counters.reused_after_trim +=
+            u64::from(model.bytes() > report.slots as u64 * SLOT_BYTES);
+        self.history.lock().expected = Expected { model, change: None };
         log
     }
 
-    fn check_entries(&self, log: &Log) {
-        let expected = &self.payloads[position(log.first_index() - 1)..position(log.last_index())];
-        let found = Cursor::new(log, ..).map(|entry| entry.expect("an entry is intact").payload);
-        assert!(found.eq(expected.iter().map(Vec::as_slice)), "the entries have changed");
+    fn read_only(&self) -> Result<Contents, Error> {
+        let changes = || {
+            let it = self.device.counters();
+            [it.writes, it.allocations, it.renames, it.removes, it.dirs_made]
+        };
+        let before = changes();
+        let opened = SharedLog::read_only(self.device.handle(), Path::new(DIR), &self.options);
+        let contents = opened.map(|(log, _)| Contents::of(&log));
+        assert_eq!(changes(), before, "a read-only open has changed the disk");
+        contents
     }
-}
 
-fn position(index: u64) -> usize {
-    usize::try_from(index).expect("a script has few entries")
+    /// Returns the model of a recovered log, and panics if that log is not an expected one.
+    fn check(&mut self, expected: &Expected, found: &Contents) -> Model {
+        let old = expected.model.check(found);
+        let Some(Change { after, halfway, counter }) = &expected.change else {
+            return old.expect("a recovered log equals its model");
+        };
+        let old = halfway.as_ref().and_then(|model| model.check(found).ok()).map_or(old, Ok);
+        counter(&mut self.counters)[usize::from(old.is_err())] += 1;
+        old.or_else(|old| after.check(found).map_err(|new| [old, new]))
+            .expect("a recovered log equals the old model or the new one")
+    }
 }
 
 /// A simulated disk that saves a crash point while each operation other than a read is in flight.
@@ -242,8 +357,8 @@ impl Disk for RecordingDisk {
         let is_read = matches!(op, Op::Read { .. });
         self.disk.submit(class, tag, op);
         if !is_read {
-            let History { acknowledged, points } = &mut *self.history.lock();
-            points.push((self.device.snapshot(), *acknowledged));
+            let History { expected, points } = &mut *self.history.lock();
+            points.push((self.device.snapshot(), expected.clone()));
         }
     }
 
