@@ -1,14 +1,17 @@
-//! Tests logs at the limit on open files. That limit belongs to the process, so the test executes
-//! this binary again.
+//! Tests logs at the limit on open files. That limit belongs to the process, so each test runs
+//! in a child.
 
 use std::fs::File;
-use std::process::Command;
 
 use engine::Wal;
-use engine::wal::{Error, Options};
+use engine::wal::{Backend, Error};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-const LIMIT: u64 = 128;
+use crate::wal_support::{isolated, small};
+
+fn limit_descriptors(count: u64) {
+    setrlimit(Resource::Nofile, Rlimit { current: Some(count), maximum: Some(count) }).unwrap();
+}
 
 /// Appends until the log fails, and returns the error.
 fn fill(wal: &Wal) -> Error {
@@ -21,21 +24,31 @@ fn fill(wal: &Wal) -> Error {
 /// Regression: each log took seven eighths of the limit, and then advised to free disk space.
 #[test]
 fn logs_share_the_descriptors_and_name_their_shortage() {
-    let _deadline = kit::wait::Deadline::start();
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "descriptors::fill_two_logs", "--ignored"])
-        .output()
-        .unwrap();
-    let report = String::from_utf8_lossy(&child.stdout);
-    assert!(child.status.success() && report.contains("1 passed"), "{report}");
+    isolated(fill_two_logs);
 }
 
+/// Regression: a new log took 13 descriptors, so the 79th one failed to open.
 #[test]
-#[ignore = "it lowers the limit of its process, so another test runs it in a child"]
+fn hundred_logs_fit_into_the_usual_limit() {
+    isolated(|| {
+        limit_descriptors(1_024);
+        let dir = kit::scratch::dir();
+        let open = |number: u32| {
+            let wal = Wal::open_with(dir.path().join(number.to_string()), &small(Backend::Auto))?;
+            wal.append("entry").and_then(|_| wal.sync()).map(|()| wal)
+        };
+        let logs: Vec<Wal> = (0..100).map(open).map(Result::unwrap).collect();
+        let application: Result<Vec<_>, _> = (0..16).map(|_| File::open(&dir)).collect();
+        assert!(application.is_ok(), "{application:?}");
+        for wal in logs {
+            wal.checkpoint(1, b"state").and_then(|()| wal.close()).unwrap();
+        }
+    });
+}
+
 fn fill_two_logs() {
-    setrlimit(Resource::Nofile, Rlimit { current: Some(LIMIT), maximum: Some(LIMIT) }).unwrap();
-    let mut options = Options::default();
-    (options.slot_bytes, options.checkpoint_bytes) = (1 << 20, 64 << 10);
+    limit_descriptors(128);
+    let options = small(Backend::Auto);
     let dirs = [kit::scratch::dir(), kit::scratch::dir()];
     let logs = dirs.each_ref().map(|dir| Wal::open_with(dir.path(), &options).unwrap());
     // Each log needs a few files to recover from being full.

@@ -1,5 +1,5 @@
 //! Integration tests of the log: durability, recovery, corruption and space reclamation. They use
-//! the simulated disk, except for the tests of the disk backends.
+//! the simulated disk, except for the tests of the disk backends and of `Wal`.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod backends;
@@ -35,4 +35,13 @@ mod slots;
 mod space;
 mod values;
 mod wal;
+mod wal_atomic;
+mod wal_durable;
+mod wal_metadata;
+mod wal_process;
+mod wal_read_only;
+mod wal_reads;
+mod wal_restarts;
 mod wal_space;
+mod wal_support;
+mod wal_truncation;

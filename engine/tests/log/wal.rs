@@ -1,62 +1,17 @@
 //! Checks the blocking interface on real disks, and its recovery from simulated power losses.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::Arc;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{env, thread};
+use std::{env, fs, thread};
 
-use engine::Key;
 use engine::fuzzing::{WalCounters, wal_crash_images};
-use engine::wal::{Backend, Error, Options};
+use engine::wal::{Backend, Error};
 use engine::{Identity, Wal};
 
-fn small(backend: Backend) -> Options {
-    let mut options = Options::default();
-    (options.slot_bytes, options.checkpoint_bytes, options.backend) = (1 << 20, 64 << 10, backend);
-    options
-}
-
-/// Runs `test` with an empty directory on each backend.
-pub(crate) fn on_backends(test: impl Fn(&Path, Options)) {
-    let _deadline = kit::wait::Deadline::start();
-    test(kit::scratch::dir().path(), small(Backend::Syscall));
-    if kit::require(kit::Capability::IoUring) {
-        test(kit::scratch::dir().path(), small(Backend::Uring));
-    }
-}
-
-fn payload(index: u64) -> Vec<u8> {
-    index.to_le_bytes().repeat(usize::try_from(index % 1_000).unwrap())
-}
-
-fn append_upto(wal: &Wal, last: u64) {
-    for index in wal.last_index() + 1..=last {
-        assert_eq!(wal.append(payload(index)).unwrap(), index);
-    }
-}
-
-/// Returns the indices of all entries, after checking their payloads.
-fn checked_indices(wal: &Wal) -> Vec<u64> {
-    let entries = wal.entries(..).map(Result::unwrap);
-    entries.inspect(|it| assert!(it.payload == payload(it.index))).map(|it| it.index).collect()
-}
-
-/// Inverts one byte of the first occurrence of `needle` in the files of the subdirectory `part`.
-fn corrupt(dir: &Path, part: &str, needle: &[u8]) {
-    for path in fs::read_dir(dir.join(part)).unwrap().map(|file| file.unwrap().path()) {
-        let bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
-            let file = File::options().write(true).open(path).unwrap();
-            file.write_all_at(&[!needle[0]], at as u64).unwrap();
-            return file.sync_all().unwrap();
-        }
-    }
-    panic!("no file contains the bytes");
-}
+use crate::wal_support::{
+    append_upto, checked_indices, child_dir, corrupt, encrypted, kill_child_after, on_backends,
+    payload, small, tell_parent,
+};
 
 #[test]
 fn entries_are_read_back_before_and_after_a_restart() {
@@ -273,12 +228,8 @@ fn corrupt_checkpoint_falls_back_to_the_previous_one() {
 
 #[test]
 fn encrypted_log_opens_only_with_its_key() {
-    on_backends(|dir, mut options| {
-        let mut open = |secrets: &[u8]| {
-            let keys: Vec<Key> = secrets.iter().map(|secret| Key::new([*secret; 32])).collect();
-            options.keyring = (!keys.is_empty()).then(|| Arc::new(keys) as _);
-            Wal::open_with(dir, &options)
-        };
+    on_backends(|dir, options| {
+        let open = |secrets: &[u8]| Wal::open_with(dir, &encrypted(options.clone(), secrets));
         open(&[1]).unwrap().append("a secret entry").unwrap();
         let stored = fs::read(dir.join("seg/00000000.seg")).unwrap();
         assert!(!stored.windows(6).any(|window| window == b"secret"));
@@ -348,33 +299,19 @@ fn moved_directory_refuses_writes_until_it_is_back() {
 
 #[test]
 fn synced_entries_survive_a_kill() {
-    const DIR_VARIABLE: &str = "WAL_TEST_DIR";
     let _deadline = kit::wait::Deadline::start();
     let options = small(Backend::Auto);
-    if let Some(dir) = env::var_os(DIR_VARIABLE) {
+    if let Some(dir) = child_dir() {
         let wal = Wal::open_with(dir, &options).unwrap();
         loop {
             append_upto(&wal, wal.last_index() + 3);
             wal.sync().unwrap();
-            std::io::Write::write_all(
-                &mut std::io::stdout(),
-                format!("\n{}\n", wal.last_index()).as_bytes(),
-            )
-            .unwrap();
+            tell_parent(wal.last_index());
         }
     }
     let dir = kit::scratch::dir();
     for syncs in [1, 150, 40] {
-        let mut child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "wal::synced_entries_survive_a_kill"])
-            .env(DIR_VARIABLE, dir.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-        let synced: u64 = lines.filter_map(|line| line.unwrap().parse().ok()).nth(syncs).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        let synced = kill_child_after(dir.path(), syncs);
         assert!(checked_indices(&Wal::open_with(&dir, &options).unwrap()).len() as u64 >= synced);
     }
 }
@@ -389,5 +326,8 @@ fn crash_images_keep_synced_entries_and_checkpoints() {
         wal_crash_images(seeds.next().unwrap(), &mut counters);
     }
     assert!(counters.torn > 50 && counters.reused_after_trim > 0, "{counters:?}");
-    assert!(counters.full > 0, "{counters:?}");
+    assert!(counters.full > 0 && counters.torn_atomic > 5, "{counters:?}");
+    assert!(counters.trimmed > images / 10 && counters.read_only > images / 2, "{counters:?}");
+    let outcomes = [counters.in_truncation, counters.in_reset, counters.in_metadata];
+    assert!(outcomes.as_flattened().iter().all(|count| *count > 0), "{counters:?}");
 }

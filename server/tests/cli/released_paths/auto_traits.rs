@@ -21,6 +21,7 @@ fn of_engine() {
     check!(is_shareable: Options, Append, Event, Recovered, Status, DirLock, Reader, Pin, ValueBatch);
     check!(is_shareable: OpenError, OpenDiskError, EngineError, ReadError, CheckpointError);
     check!(is_shareable: Wal, wal::Options, wal::Error, wal::Entries<'_>, wal::Entry, wal::Checkpoint);
+    check!(is_shareable: wal::Durable, wal::ReadOnly);
     check!(is_unwind_safe: Options, Append, Recovered, Status, DirLock, Meta, wal::Entry, wal::Checkpoint);
 }
 

@@ -1,0 +1,238 @@
+//! Checks the notifications of durability of a [`Wal`] on a real disk.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread;
+use std::time::Duration;
+
+use engine::Wal;
+use engine::wal::{Durable, Error};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::wal_process::{assert_succeeds, fork};
+use crate::wal_support::{
+    append_upto, checked_indices, child_dir, drain, io_counter, isolated, limited, on_backends,
+    on_default_backend, payload, run_child,
+};
+
+/// Longer than any delay of the log's background writes.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// An asynchronous task that records whether it was woken.
+#[derive(Default)]
+struct Task(AtomicBool);
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+fn poll(
+    durable: &mut Durable,
+    task: &Arc<impl Wake + Send + Sync + 'static>,
+) -> Poll<Result<(), Error>> {
+    Pin::new(durable).poll(&mut Context::from_waker(&Waker::from(Arc::clone(task))))
+}
+
+/// Expects [`Error::Io`] from each call that writes or waits.
+fn assert_calls_fail(wal: &Wal) {
+    let results = [
+        wal.start_sync().wait(),
+        wal.when_durable(99).wait(),
+        wal.truncate_after(1),
+        wal.reset(99, b""),
+        wal.set_metadata("value"),
+    ];
+    assert!(results.iter().all(|result| matches!(result, Err(Error::Io { .. }))), "{results:?}");
+}
+
+#[test]
+fn start_sync_makes_all_earlier_entries_durable() {
+    on_backends(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        assert!(matches!(wal.start_sync().wait_timeout(Duration::ZERO), Some(Ok(()))));
+        let start = |last| {
+            append_upto(&wal, last);
+            (last, wal.start_sync())
+        };
+        for (last, durable) in (1..=1_000).map(start).collect::<Vec<_>>() {
+            durable.wait().unwrap();
+            assert!(wal.durable_index() >= last);
+        }
+        drop(start(1_010));
+        assert!(matches!(wal.when_durable(1_010).wait_timeout(Duration::MAX), Some(Ok(()))));
+        assert!(checked_indices(&wal).into_iter().eq(1..=1_010));
+    });
+}
+
+#[test]
+fn future_wakes_its_latest_task_once_its_entry_is_durable() {
+    on_backends(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        let mut waiting: Vec<(Durable, Arc<Task>)> =
+            [1, 1, 2, 3].map(|index| (wal.when_durable(index), Arc::default())).into();
+        for (durable, task) in &mut waiting {
+            assert!(
+                poll(durable, &Arc::<Task>::default()).is_pending()
+                    && poll(durable, task).is_pending()
+            );
+        }
+        append_upto(&wal, 2);
+        drop(wal.start_sync());
+        for (durable, task) in &mut waiting[..3] {
+            kit::wait::until("the task is woken", || task.0.load(Ordering::Acquire));
+            assert!(matches!(poll(durable, task), Poll::Ready(Ok(()))));
+        }
+        let (durable, task) = &mut waiting[3];
+        assert!(poll(durable, task).is_pending());
+        assert!(matches!(poll(&mut wal.when_durable(0), task), Poll::Ready(Ok(()))));
+    });
+}
+
+#[test]
+fn dropped_future_releases_its_task() {
+    on_default_backend(|dir, options| {
+        let (wal, task) = (Wal::open_with(dir, &options).unwrap(), Arc::<Task>::default());
+        for index in [1, 2, u64::MAX] {
+            assert!(poll(&mut wal.when_durable(index), &task).is_pending());
+        }
+        assert_eq!(Arc::strong_count(&task), 1);
+    });
+}
+
+/// An executor that has shut down drops a task when it is woken, on the log's own thread.
+#[test]
+fn waker_may_drop_the_log() {
+    struct Owner(Mutex<Option<Wal>>);
+    impl Wake for Owner {
+        fn wake(self: Arc<Self>) {
+            drop(self.0.lock().unwrap().take());
+        }
+    }
+    on_backends(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        let (mut first, never) = (wal.when_durable(1), wal.when_durable(2));
+        let owner = Arc::new(Owner(Mutex::new(Some(wal))));
+        assert!(poll(&mut first, &owner).is_pending());
+        if let Some(wal) = &*owner.0.lock().unwrap() {
+            append_upto(wal, 1);
+            drop(wal.start_sync());
+        }
+        assert!(matches!(never.wait(), Err(Error::Closed)));
+        assert_eq!(Wal::open_with(dir, &options).unwrap().last_index(), 1);
+    });
+}
+
+#[test]
+fn tail_reader_gets_every_entry_and_causes_no_sync() {
+    on_backends(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut next = 1;
+                while next <= 100 {
+                    wal.when_durable(next).wait().unwrap();
+                    for entry in wal.entries(next..=wal.durable_index()).map(Result::unwrap) {
+                        assert!(entry.index == next && entry.payload == payload(next));
+                        next += 1;
+                    }
+                }
+            });
+            let mut unasked = Vec::new();
+            for synced in (0..100).step_by(20) {
+                append_upto(&wal, synced + 20);
+                unasked.extend(wal.when_durable(synced + 1).wait_timeout(PAUSE));
+                wal.sync().unwrap();
+            }
+            assert!(unasked.is_empty(), "{unasked:?}");
+        });
+    });
+}
+
+#[test]
+fn close_completes_or_fails_every_wait() {
+    on_backends(|dir, options| {
+        let closes: [fn(Wal); 2] = [|wal| wal.close().unwrap(), drop];
+        for close in closes {
+            let wal = Wal::open_with(dir, &options).unwrap();
+            let first = wal.append("entry").unwrap();
+            let started = wal.start_sync();
+            wal.append("entry").unwrap();
+            let [appended, mut polled, blocked, unused] =
+                [1, 2, 2, 2].map(|later| wal.when_durable(first + later));
+            let (blocked, task) = (thread::spawn(move || blocked.wait()), Arc::<Task>::default());
+            assert!(poll(&mut polled, &task).is_pending() && polled.wait_timeout(PAUSE).is_none());
+            assert!(poll(&mut polled, &task).is_pending());
+            close(wal);
+
+            // The remaining values do not keep the directory locked, or follow its next log.
+            let wal = Wal::open_with(dir, &options).unwrap();
+            wal.append("entry").and_then(|_| wal.sync()).unwrap();
+            started.wait().and(appended.wait()).unwrap();
+            assert!(task.0.load(Ordering::Acquire));
+            for result in [polled.wait(), blocked.join().unwrap(), unused.wait()] {
+                assert!(matches!(result, Err(Error::Closed)), "{result:?}");
+            }
+        }
+    });
+}
+
+#[test]
+fn full_log_fails_a_started_sync_but_not_a_passive_wait() {
+    on_backends(|dir, options| {
+        let wal = Wal::open_with(dir, &limited(options, 6)).unwrap();
+        wal.append_batch((1..=1_700).map(payload).collect::<Vec<_>>()).unwrap();
+        let mut passive = wal.when_durable(1_700);
+        for _ in 0..2 {
+            assert!(matches!(wal.start_sync().wait(), Err(Error::Full)));
+        }
+        assert!(passive.wait_timeout(PAUSE).is_none());
+        drain(&wal, 0);
+        wal.start_sync().wait().and(passive.wait()).unwrap();
+        assert_eq!(wal.durable_index(), 1_700);
+    });
+}
+
+/// A limit on the size of files makes the write fail.
+#[test]
+fn failed_write_fails_every_wait() {
+    if child_dir().is_none() {
+        let _deadline = kit::wait::Deadline::start();
+        return run_child(&["sh", "-c", r#"trap "" XFSZ; exec "$@""#, "sh"], &kit::scratch::root());
+    }
+    on_backends(|dir, options| {
+        let (wal, limit) = (Wal::open_with(dir, &options).unwrap(), getrlimit(Resource::Fsize));
+        append_upto(&wal, 5);
+        wal.sync().unwrap();
+        let (synced, passive) = (wal.when_durable(5), wal.when_durable(6));
+        append_upto(&wal, 6);
+        setrlimit(Resource::Fsize, Rlimit { current: Some(0), ..limit }).unwrap();
+        for result in [wal.start_sync().wait(), passive.wait()] {
+            assert!(matches!(result, Err(Error::Io { .. })), "{result:?}");
+        }
+        setrlimit(Resource::Fsize, limit).unwrap();
+        assert_calls_fail(&wal);
+        synced.wait().unwrap();
+        drop(wal);
+        assert!(checked_indices(&Wal::open_with(dir, &options).unwrap()).into_iter().eq(1..=5));
+    });
+}
+
+#[test]
+fn forked_child_can_neither_wait_nor_write() {
+    isolated(|| {
+        on_default_backend(|dir, options| {
+            let wal = Wal::open_with(dir, &options).unwrap();
+            append_upto(&wal, 5);
+            let inherited = wal.when_durable(5);
+            assert_succeeds(fork(|| {
+                assert!(matches!(inherited.wait(), Err(Error::Io { .. })));
+                assert_calls_fail(&wal);
+                assert_eq!(io_counter("self", "wchar"), 0);
+            }));
+        });
+    });
+}
