@@ -11,7 +11,7 @@
 //!   earlier frames.
 //! - After a restart the log continues in its newest segment. If recovery truncated anything, the
 //!   first frame opens a new segment instead.
-//! - A slot is released only when the first frame of the newest segment is durable, and no live
+//! - A slot is released only when the header of the newest segment is durable, and no live
 //!   entry is stored in or before the slot.
 //! - An [`AtomicBatch`] is written in one frame.
 //! - A block of a log frame is never rewritten during the lifetime of its segment.
@@ -130,7 +130,7 @@ pub(crate) struct Log {
     /// The highest durability watermark written so far. A watermark is a sequence number, stored in
     /// a frame or segment header, up to which all frames are known to be durable.
     watermark_seq: u64,
-    /// The sequence number of the newest frame that changed the log or the hard state.
+    /// The sequence number of the newest frame that changed the log, its start or the hard state.
     data_seq: u64,
     /// The caller's commit index.
     committed: u64,
@@ -285,7 +285,8 @@ impl Log {
         self.durable_seq
     }
 
-    /// Returns the sequence number of the newest frame that changed the log or the hard state.
+    /// Returns the sequence number of the newest frame that changed the log, its start or the hard
+    /// state.
     pub(crate) fn data_seq(&self) -> u64 {
         self.data_seq
     }
@@ -559,7 +560,11 @@ impl Log {
 
     /// Advances the log start to `start`, provided that the log is durable up to there. The entries
     /// up to `start` must be in checkpoints. Returns whether the log start changed.
+    ///
+    /// A log that marks its start also follows a checkpoint beyond its end, as far as it can. That
+    /// frees the space for the reset to this checkpoint.
     pub(crate) fn maybe_purge_upto(&mut self, start: Position) -> bool {
+        let start = if self.marks_start { start.min(self.durable()) } else { start };
         let advances =
             start.index > self.index.start().index && start.index <= self.durable().index;
         if advances {
@@ -892,6 +897,8 @@ impl Log {
             self.data_seq = extent.seq;
         } else if self.lacks_start_mark() {
             (self.marked_start, self.marked_start_seq) = (content.start.index, extent.seq);
+            // A later NOTE confirms and repeats the mark, and a clean close records this frame.
+            self.data_seq = extent.seq;
         }
         self.count(body_bytes, extent.bytes as usize);
         self.track_in_flight(extent.seq, write, now_us);
@@ -952,9 +959,16 @@ impl Log {
     }
 
     /// Releases the segments that the log no longer needs. Returns whether there were any.
-    pub(crate) fn release_segments(&mut self) -> bool {
-        let Some(open) = self.writer.segment() else { return false };
-        if self.durable_seq < open.first_seq {
+    ///
+    /// A log that marks its start does not wait for an open segment if it `has_sole_checkpoint`,
+    /// because a full disk may have no other file for that segment. It keeps the newest segment,
+    /// and recovery needs no earlier one whose entries the checkpoint contains.
+    pub(crate) fn release_segments(&mut self, has_sole_checkpoint: bool) -> bool {
+        let is_newest_durable = match self.writer.segment() {
+            Some(open) => self.durable_seq >= open.first_seq,
+            None => self.marks_start && has_sole_checkpoint,
+        };
+        if !is_newest_durable {
             return false;
         }
         let needed_from = match self.index.first_frame() {
@@ -962,9 +976,14 @@ impl Log {
             None if self.in_flight.is_empty() => u64::MAX,
             Some(_) | None => 0,
         };
-        let retired = self.retired.drain(..).count();
-        let kept = self.chain.partition_point(|segment| segment.last_seq < needed_from);
-        retired + self.chain.drain(..kept).count() > 0
+        let mut unneeded = self.chain.partition_point(|segment| segment.last_seq < needed_from);
+        let mut retired = 0;
+        if self.writer.segment().is_some() {
+            retired = self.retired.drain(..).count();
+        } else if self.retired.is_empty() {
+            unneeded = unneeded.min(self.chain.len().saturating_sub(1));
+        }
+        retired + self.chain.drain(..unneeded).count() > 0
     }
 }
 

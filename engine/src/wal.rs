@@ -318,8 +318,9 @@ impl Wal {
     /// `last + 1`. The call does nothing if there are no such entries, and fails if a checkpoint
     /// contains one of them.
     ///
-    /// The call also works on a full log, where it drops the entries that could not be synced, but it
-    /// frees no file. After an error, the entries may be removed but not durably; repeat the call.
+    /// The call also works on a full log of at least three files, where it drops the entries that
+    /// could not be synced. Only a later checkpoint frees the space of removed entries. After an
+    /// error, the entries may be removed but not durably; repeat the call.
     /// Release 0.1.5 cannot open a log that has been truncated.
     pub fn truncate_after(&self, last: u64) -> Result<(), Error> {
         self.own_log()?.truncate_after(last)

@@ -53,7 +53,7 @@ fn power_cuts_while_log_files_are_returned_lose_no_acknowledged_write() {
 #[test]
 fn power_cuts_lose_no_synced_entry_of_a_wal() {
     if can_cut_power() {
-        expect("power --wal --seed 3 --cuts 4 --io syscall", 0, "no data lost");
+        expect("power --wal --seed 3 --cuts 12 --io syscall", 0, "no data lost");
         expect("power --wal --seed 4 --cuts 1 --io syscall --ignore-flushes", 1, "data is lost");
     }
 }

@@ -133,16 +133,31 @@ impl<D: Disk> Engine<D> {
         self.forecast.oversize_bytes(self.retained.infos())
     }
 
-    /// Whether the log has no room for further entries beside its reserve for a full disk.
+    /// Whether the log has no room for further entries beside its reserve for a full disk. An empty
+    /// log may take the next slot from that reserve, because no trim could give it more room.
     pub(crate) fn lacks_slots(&self) -> bool {
-        let is_low = self.spare.is_low_for_overwrites() || self.health().is_low_for_overwrites;
-        let is_at_end = self.gauge.is_in_raft_reserve(self.log.open_bytes_left());
-        let reserve = self.slots.reserve().min(self.slots.count().saturating_sub(1));
-        let wanted = reserve + usize::from(is_at_end);
-        is_low || (self.slots.is_starved() && self.slots.ready_count() < wanted)
+        let is_empty = self.log.queued_last().index == self.log.index().start().index;
+        self.lacks_free(if is_empty && self.slots.count() > 1 { 0 } else { self.slots_to_roll() })
     }
 
-    /// Makes the log open a segment if it has none, as after a torn write. No slot is freed before.
+    /// Whether the log lacks its reserve for a full disk, or a slot for its next segment beside it.
+    pub(crate) fn lacks_next_slot(&self) -> bool {
+        self.lacks_free(self.slots_to_roll())
+    }
+
+    /// Returns 1 if the open segment is in its last quarter, and otherwise 0.
+    fn slots_to_roll(&self) -> usize {
+        self.gauge.is_in_raft_reserve(self.log.open_bytes_left()).into()
+    }
+
+    /// Whether the disk is full, and fewer than `count` slots are free beside the reserve.
+    fn lacks_free(&self, count: usize) -> bool {
+        let is_low = self.spare.is_low_for_overwrites() || self.health().is_low_for_overwrites;
+        let reserve = self.slots.reserve().min(self.slots.count().saturating_sub(1));
+        is_low || (self.slots.is_starved() && self.slots.ready_count() < reserve + count)
+    }
+
+    /// Makes the log open a segment if it has none, as after a torn write.
     pub(crate) fn ensure_open_segment(&mut self) {
         self.log.ensure_open_segment();
     }
@@ -241,7 +256,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
-        let has_changed = self.log.release_segments()
+        let has_changed = self.log.release_segments(self.retained.infos().len() == 1)
             | self.values.release_segments(self.retained.oldest_capture_seq())
             | self.retained.take_changed();
         // The end of a deletion counts as a change, so no release is missed.

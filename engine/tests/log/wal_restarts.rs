@@ -179,3 +179,25 @@ fn corrupt_entry_in_the_newest_file_fails_only_its_read() {
         assert!(checked_indices(&wal).into_iter().eq(91..=700));
     });
 }
+
+/// Regression: the trim was recorded only in the last block, whose loss went unnoticed.
+#[test]
+fn damaged_end_of_a_closed_log_does_not_undo_a_trim() {
+    on_default_backend(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        append_upto(&wal, 20);
+        wal.checkpoint(10, b"state").unwrap();
+        wal.trim().unwrap();
+        wal.close().unwrap();
+        let path = &log_files(dir)[0];
+        let intact = fs::read(path).unwrap();
+        let last = intact.iter().rposition(|byte| *byte != 0).unwrap() as u64 / BLOCK_BYTES;
+        overwrite(path, (last - 1) * BLOCK_BYTES, &[0; 8 << 10]);
+        assert!(matches!(Wal::open_with(dir, &options), Err(Error::Corrupt { .. })));
+        for block in [last - 1, last] {
+            overwrite(path, 0, &intact);
+            overwrite(path, block * BLOCK_BYTES, &[0; 4 << 10]);
+            assert_eq!(Wal::open_read_only(dir, &options).unwrap().first_index(), 11);
+        }
+    });
+}

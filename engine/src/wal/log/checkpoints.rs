@@ -126,14 +126,14 @@ impl<D: Disk> SharedLog<D> {
     /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
     /// the next checkpoint has all the space that it can get.
     fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
-        // After a torn write, the engine frees no log file until a new segment is open.
-        if state.engine.lacks_slots() {
+        // After a torn write, the engine keeps the newest log file until a new segment is open.
+        if state.engine.lacks_next_slot() {
             state.engine.ensure_open_segment();
         }
         self.driver.run_until(state, Claim::Nothing, |state| {
             let engine = &mut state.engine;
             let mut is_done = !engine.is_moving_space();
-            if is_done && engine.lacks_slots() && !engine.is_stuck() {
+            if is_done && engine.lacks_next_slot() && !engine.is_stuck() {
                 // The engine frees the files of an empty log only while no write is in flight.
                 is_done = engine.is_idle() && !engine.leave_full_segment(self.driver.now_us());
             }

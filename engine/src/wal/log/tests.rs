@@ -563,3 +563,62 @@ fn queued_truncation_lowers_the_durable_index_at_once() {
     engine.truncate(u64::MAX, Position { index: 1, term: TERM });
     assert_eq!((engine.durable().0.index, engine.durable_index_kept()), (3, 1));
 }
+
+/// Opens a log on a disk that has space for `files` log files.
+fn on_small_disk(files: u64) -> Fixture {
+    let device = SimDisk::new(1, SimFaults::none());
+    device.set_capacity(Some((files << 20) + (1 << 19)));
+    Fixture::open_on(device, &small(), None)
+}
+
+/// Regression: the record of the reset found no file, also after a restart.
+#[test]
+fn reset_frees_a_file_for_its_own_record() {
+    let fixture = on_small_disk(2);
+    fixture.append(3_000, 1_000);
+    assert!(matches!(fixture.log.sync(), Err(Error::Full)));
+    for _ in 0..2 {
+        fixture.log.reset(9_000, b"state").unwrap();
+    }
+    fixture.append(1, LARGE);
+    fixture.log.sync().unwrap();
+}
+
+/// Regression: no file was freed without a new segment, for which no file was free.
+#[test]
+fn trim_frees_a_file_after_a_torn_write_without_a_free_one() {
+    let fixture = on_small_disk(2);
+    fixture.append(7, LARGE);
+    fixture.log.sync().unwrap();
+    let entries = vec![Entry { index: 8, term: TERM, kind: 0, payload: vec![7; LARGE].into() }];
+    let mut state = fixture.log.driver.lock();
+    state.append(Taken { entries, batches: Vec::new() });
+    fixture.log.driver.turn(&mut state);
+    drop(state);
+    let image = fixture.device.snapshot();
+    let is_torn = |_| {
+        fixture.device.restore(&image);
+        fixture.device.crash();
+        let options = small().for_engine();
+        let opened = crate::open(fixture.device.handle(), Path::new("data"), options, IDENTITY);
+        opened.unwrap().recovered.report.torn.is_some()
+    };
+    assert!((0..100).any(is_torn));
+    let log = Fixture::open_on(fixture.device.clone(), &small(), None).log;
+    log.checkpoint(7, b"state").unwrap();
+    log.trim().unwrap();
+    log.append(&[vec![7; LARGE]]).and_then(|_| log.sync()).unwrap();
+}
+
+/// Regression: the trim had not left the full segment, because the disk became full only later.
+#[test]
+fn empty_log_accepts_entries_at_the_end_of_its_segment() {
+    let fixture = on_small_disk(3);
+    fixture.append(4, LARGE);
+    fixture.log.checkpoint(4, b"state").unwrap();
+    fixture.log.driver.lock().engine.drop_fallback();
+    fixture.settle();
+    assert!(fixture.log.driver.lock().engine.lacks_next_slot());
+    fixture.append(1, LARGE);
+    fixture.log.sync().unwrap();
+}

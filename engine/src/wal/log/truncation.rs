@@ -40,9 +40,8 @@ impl<D: Disk> SharedLog<D> {
         if index < newest {
             return Err(Error::StaleCheckpoint { index, newest });
         }
-        let last = if index == newest { index } else { index - 1 };
         let synced = self.sync_unless_full()?;
-        self.truncate_paused(&pause, last.min(synced))?;
+        self.truncate_paused(&pause, if index == newest { index } else { synced.min(index - 1) })?;
         let mut state = self.driver.lock();
         if index > newest {
             self.prepare_checkpoint(&mut state, body)?;
@@ -51,7 +50,9 @@ impl<D: Disk> SharedLog<D> {
             state.engine.append(Append { write, reset, ..Append::default() });
             state.truncation = write;
             self.driver.continue_after(&pause, &mut state, index);
-            self.driver.await_write(&mut state, write)?;
+            // On a full disk, the old entries must make room for the record of the reset.
+            self.drop_fallback(&mut state)?;
+            self.await_truncation(&mut state)?;
         }
         self.drop_fallback(&mut state)
     }
