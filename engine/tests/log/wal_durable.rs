@@ -13,8 +13,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::wal_process::{assert_succeeds, fork};
 use crate::wal_support::{
-    append_upto, checked_indices, child_dir, drain, io_counter, isolated, limited, on_backends,
-    on_default_backend, payload, run_child,
+    BLOCK_BYTES, append_upto, checked_indices, child_dir, drain, io_counter, isolated, limited,
+    on_backends, on_default_backend, payload, run_child,
 };
 
 /// Longer than any delay of the log's background writes.
@@ -231,7 +231,8 @@ fn forked_child_can_neither_wait_nor_write() {
             assert_succeeds(fork(|| {
                 assert!(matches!(inherited.wait(), Err(Error::Io { .. })));
                 assert_calls_fail(&wal);
-                assert_eq!(io_counter("self", "wchar"), 0);
+                // The child may wake the parent's thread through their eventfd.
+                assert!(io_counter("self", "wchar") < BLOCK_BYTES);
             }));
         });
     });

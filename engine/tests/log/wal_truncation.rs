@@ -66,6 +66,21 @@ fn truncated_entries_are_replaced_in_every_file() {
     });
 }
 
+/// Recovery must go back to an earlier file exactly if the truncation has left an entry there.
+#[test]
+fn truncation_near_the_log_start_keeps_the_entries_in_older_files() {
+    for last in [10, 11, 12] {
+        on_default_backend(|dir, options| {
+            let wal = Wal::open_with(dir, &options).unwrap();
+            append_upto(&wal, 800);
+            wal.checkpoint(10, b"state").unwrap();
+            wal.trim().unwrap();
+            wal.truncate_after(last).unwrap();
+            assert!(checked_indices(&reopen(wal, dir, &options)).into_iter().eq(11..=last));
+        });
+    }
+}
+
 #[test]
 fn only_a_truncation_that_removes_entries_raises_the_format_version() {
     for (secrets, before, after) in [(&[][..], 5, 7), (&[1], 6, 8)] {
