@@ -410,8 +410,8 @@ impl<D: Disk> Engine<D> {
         self.log.mark_start();
     }
 
-    /// Returns `Some(true)` once the log start is durable, and `Some(false)` if the disk is too full
-    /// to record it.
+    /// Returns `Some(true)` once the log start is durable, and `Some(false)` if the disk is too
+    /// full to record it.
     pub(crate) fn is_log_start_durable(&self) -> Option<bool> {
         if !self.log.lacks_start_mark() {
             return (!self.log.is_marking_start()).then_some(true);

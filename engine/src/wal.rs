@@ -197,8 +197,8 @@ impl Wal {
     }
 
     /// Opens an existing log for reading. The call modifies nothing, so it works on a read-only
-    /// mount, and it also opens a log whose last entry is corrupt. Of the `options`, it uses only the
-    /// keyring.
+    /// mount, and it also opens a log whose last entry is corrupt. Of the `options`, it uses only
+    /// the keyring.
     ///
     /// Several readers can have a directory open, but not together with a `Wal`.
     pub fn open_read_only(dir: impl AsRef<Path>, options: &Options) -> Result<ReadOnly, Error> {
@@ -251,8 +251,8 @@ impl Wal {
     /// Returns a notification that [`Wal::durable_index`] has reached `index`. The call starts no
     /// sync, and the entry need not exist yet.
     ///
-    /// The notification fails only if the log stops or is closed. It does not report truncations, so
-    /// the thread that truncates must tell readers that have passed that index.
+    /// The notification fails only if the log stops or is closed. It does not report truncations,
+    /// so the thread that truncates must tell readers that have passed that index.
     pub fn when_durable(&self, index: u64) -> Durable {
         self.log.when_durable(index)
     }
@@ -330,14 +330,15 @@ impl Wal {
     /// may be beyond the last entry. The next entry gets the index `index + 1`.
     ///
     /// An error or a crash leaves either the new log, or the old one, possibly without its entries
-    /// from `index` on and those that a full log could not sync. The call can be repeated: if the newest checkpoint is already at `index`, its
-    /// state stays. An earlier `index` gives [`Error::StaleCheckpoint`].
+    /// from `index` on and those that a full log could not sync. The call can be repeated: if the
+    /// newest checkpoint is already at `index`, its state stays. An earlier `index` gives
+    /// [`Error::StaleCheckpoint`].
     pub fn reset(&self, index: u64, state: &[u8]) -> Result<(), Error> {
         self.own_log()?.reset(index, state)
     }
 
-    /// Atomically and durably replaces the metadata: one value of up to [`METADATA_BYTES_MAX`] bytes
-    /// that no other call changes, such as a vote or a consumer's position.
+    /// Atomically and durably replaces the metadata: one value of up to [`METADATA_BYTES_MAX`]
+    /// bytes that no other call changes, such as a vote or a consumer's position.
     ///
     /// The call takes two flushes, and also works on a full log. It syncs no entries, so sync first
     /// if the value must not become durable before them.

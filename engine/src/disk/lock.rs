@@ -67,7 +67,8 @@ impl DirLock {
         DirLock::acquire_as(dir, Some(on_wait))
     }
 
-    /// Releases the lock, although a forked process or a closing ring may still have its files open.
+    /// Releases the lock, although a forked process or a closing ring may still have its files
+    /// open.
     ///
     /// Requires: all I/O in the directory has completed.
     pub(crate) fn release(self) {

@@ -6,8 +6,8 @@
 //! index, and looks backwards from there for a header. Every third step halves the run instead,
 //! which bounds the cost for entries of very different sizes.
 //!
-//! Invariant: a split verifies nothing but one header. Both halves stay deferred, and their chain of
-//! checksums is verified when they are indexed.
+//! Invariant: a split verifies nothing but one header. Both halves stay deferred, and their chain
+//! of checksums is verified when they are indexed.
 
 use crate::format::BLOCK_BYTES;
 use crate::segment::frame::{FrameHeader, LogTag};

@@ -76,7 +76,8 @@ pub(crate) struct FrameHeader {
     pub(crate) table_crc: u32,
     pub(crate) record_count: u16,
     pub(crate) kind: FrameKind,
-    /// Whether the frame resets or truncates the log, or replaces entries of this or an earlier frame.
+    /// Whether the frame resets or truncates the log, or replaces entries of this or an earlier
+    /// frame.
     pub(crate) replaces: bool,
     pub(crate) hard_state: HardState,
     /// The index of the frame's first entry, or 0 if it has none. Entries that are replaced later

@@ -187,7 +187,8 @@ impl<D: Disk> Driver<D> {
         self.waiters.register(index, Role::Reader)
     }
 
-    /// Makes `last` the index of the last entry, after the engine has queued a truncation or a reset.
+    /// Makes `last` the index of the last entry, after the engine has queued a truncation or a
+    /// reset.
     pub(super) fn continue_after(&self, pause: &Pause<'_>, state: &mut State<D>, last: u64) {
         pause.continue_after(last, || {
             self.publish_durable(state);

@@ -3,10 +3,11 @@
 //! | holder | behavior |
 //! |---|---|
 //! | the running process named in `LOCK` | a node waits 2 s, an inspector not at all; then fail |
-//! | no visible process, but the directory itself is locked | probably an inspector or another container: a caller that reports its wait waits up to 10 minutes, and any other fails after 2 s |
+//! | no visible process, but the directory itself is locked | wait 2 s and fail, unless the caller reports its wait |
 //! | any other | in-flight I/O of an exited process: all wait up to 10 minutes |
 //!
 //! No ring registers the lock on the directory itself, so that lock ends with its holder's threads.
+//! Its holder is therefore an inspector, or a running process in another container.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -57,8 +57,8 @@ impl<D: Disk> SharedLog<D> {
         Ok(())
     }
 
-    /// Waits until an aborted checkpoint has ended, and until free log files and earlier checkpoints
-    /// have given up their space for `body`.
+    /// Waits until an aborted checkpoint has ended, and until free log files and earlier
+    /// checkpoints have given up their space for `body`.
     ///
     /// Requires: the caller holds `self.checkpoints`.
     pub(super) fn prepare_checkpoint(
@@ -74,7 +74,8 @@ impl<D: Disk> SharedLog<D> {
         self.await_space(state)
     }
 
-    /// Writes a [prepared](SharedLog::prepare_checkpoint) checkpoint, and returns once it is durable.
+    /// Writes a [prepared](SharedLog::prepare_checkpoint) checkpoint, and returns once it is
+    /// durable.
     pub(super) fn write_checkpoint(
         &self,
         state: &mut Guard<'_, D>,

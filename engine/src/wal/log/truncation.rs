@@ -41,7 +41,7 @@ impl<D: Disk> SharedLog<D> {
             return Err(Error::StaleCheckpoint { index, newest });
         }
         let synced = self.sync_unless_full()?;
-        self.truncate_paused(&pause, if index == newest { index } else { synced.min(index - 1) })?;
+        self.truncate_paused(&pause, synced.min(index.saturating_sub(1)).max(newest))?;
         let mut state = self.driver.lock();
         if index > newest {
             self.prepare_checkpoint(&mut state, body)?;
