@@ -953,22 +953,30 @@ impl Log {
 
     // Segment release.
 
-    /// Whether the log has no entries, and releases its segments once the writes in flight end.
+    /// Whether the log releases segments once the writes in flight end, because it has no entries or
+    /// has yet to record its start.
     pub(crate) fn awaits_release(&self) -> bool {
-        self.index.first_frame().is_none() && !self.in_flight.is_empty()
+        (self.index.first_frame().is_none() || !self.is_start_recorded())
+            && !self.in_flight.is_empty()
+    }
+
+    fn is_start_recorded(&self) -> bool {
+        !self.lacks_start_mark() && !self.is_marking_start()
     }
 
     /// Releases the segments that the log no longer needs. Returns whether there were any.
     ///
-    /// A log that marks its start does not wait for an open segment if it `has_sole_checkpoint`,
-    /// because a full disk may have no other file for that segment. It keeps the newest segment,
-    /// and recovery needs no earlier one whose entries the checkpoint contains.
-    pub(crate) fn release_segments(&mut self, has_sole_checkpoint: bool) -> bool {
-        let is_newest_durable = match self.writer.segment() {
-            Some(open) => self.durable_seq >= open.first_seq,
-            None => self.marks_start && has_sole_checkpoint,
+    /// A log that marks its start waits for the mark, and like any log for an open segment. Either
+    /// may need a slot, so it does not wait if it `lacks_slot`. Without an open segment, it keeps
+    /// the newest one, and recovery accepts the loss of earlier ones if it `has_sole_checkpoint`.
+    pub(crate) fn release_segments(&mut self, lacks_slot: bool, has_sole_checkpoint: bool) -> bool {
+        let may_release = match self.writer.segment() {
+            Some(open) => {
+                self.durable_seq >= open.first_seq && (self.is_start_recorded() || lacks_slot)
+            }
+            None => self.marks_start && lacks_slot && has_sole_checkpoint,
         };
-        if !is_newest_durable {
+        if !may_release {
             return false;
         }
         let needed_from = match self.index.first_frame() {

@@ -256,7 +256,8 @@ impl<D: Disk> Engine<D> {
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
-        let has_changed = self.log.release_segments(self.retained.infos().len() == 1)
+        let lacks_slot = self.log.needs_segment() && self.slots.is_exhausted();
+        let has_changed = self.log.release_segments(lacks_slot, self.retained.infos().len() == 1)
             | self.values.release_segments(self.retained.oldest_capture_seq())
             | self.retained.take_changed();
         // The end of a deletion counts as a change, so no release is missed.

@@ -301,7 +301,10 @@ impl Harness {
 
         let (found, report) = (Contents::of(&log), &opened.recovered.report);
         let model = self.check(expected, &found);
-        assert!(!report.has_damage(), "a power loss has corrupted the log: {report}");
+        // Only a full log reuses a file before it has recorded that its entries are discarded.
+        let lost_segment = report.lost_segment.filter(|_| self.options.space_bytes_max == 0);
+        let has_damage = crate::Report { lost_segment, ..report.clone() }.has_damage();
+        assert!(!has_damage, "a power loss has corrupted the log: {report}");
         match read_only {
             Ok(contents) => {
                 assert!(contents == found, "a read-only open finds another log");

@@ -201,8 +201,8 @@ impl LogIndex {
         self.keep_live_deferred();
     }
 
-    /// Returns the term of a live entry or of the log start. Returns [`TERM_UNKNOWN`] for a corrupt
-    /// entry whose term is not recorded elsewhere.
+    /// Returns the term of a live entry or of the log start. Returns
+    /// [`crate::format::TERM_UNKNOWN`] for a corrupt entry whose term is not recorded elsewhere.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.start.index {
             return Some(self.start.term);
