@@ -5,7 +5,7 @@
 //! for the replica. Both share by `party`, as does the replica's queue of writes.
 //!
 //! The other limits apply before a login, so they share by address. The [`connection_slots`] limit
-//! the number of connections. The `time_shares` divide the client threads among busy connections,
+//! the number of connections. The `round_robin` divides the client threads among busy connections,
 //! whose [`pacing`] keeps their turns short.
 //!
 //! The [`inline_slots`] limit the number of connections that run on the replica thread.
@@ -17,5 +17,5 @@ pub mod counters;
 pub mod inline_slots;
 pub mod pacing;
 pub(crate) mod party;
-pub(crate) mod time_shares;
+pub(crate) mod round_robin;
 pub mod transport;

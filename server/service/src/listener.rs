@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::incoming::{Incoming, Listener};
 use crate::limits::counters::{ClientCounters, Rejection};
-use crate::limits::time_shares::TimeShares;
+use crate::limits::round_robin::RoundRobin;
 use crate::native;
 use crate::service::Service;
 use crate::service::retry::RETRY_INTERVAL;
@@ -87,7 +87,7 @@ pub struct Acceptor {
     slots: Arc<ConnectionSlots>,
     counters: Arc<ClientCounters>,
     /// Created for the runtime that accepts the clients.
-    time_shares: OnceLock<Arc<TimeShares>>,
+    round_robin: OnceLock<Arc<RoundRobin>>,
     next_id: AtomicU64,
 }
 
@@ -95,8 +95,8 @@ impl Acceptor {
     /// Creates an acceptor for up to `connections_max` concurrent connections.
     pub fn new(connections_max: usize, counters: Arc<ClientCounters>) -> Arc<Acceptor> {
         let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
-        let (time_shares, next_id) = (OnceLock::new(), AtomicU64::new(1));
-        Arc::new(Acceptor { slots, counters, time_shares, next_id })
+        let (round_robin, next_id) = (OnceLock::new(), AtomicU64::new(1));
+        Arc::new(Acceptor { slots, counters, round_robin, next_id })
     }
 
     /// Accepts clients, and runs `serve` for each in a new task. The task is aborted if the
@@ -109,15 +109,15 @@ impl Acceptor {
         Served: Future<Output = io::Result<()>> + Send + 'static,
     {
         let threads = Handle::current().metrics().num_workers();
-        let time_shares = self.time_shares.get_or_init(|| TimeShares::new(threads));
+        let round_robin = self.round_robin.get_or_init(|| RoundRobin::new(threads));
         loop {
             self.slots.wait_for_evicted().await;
             let (incoming, serve) = (listener.accept().await, serve.clone());
             let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
             let from = incoming.remote_address();
-            let share = time_shares.share(from.ip());
+            let member = round_robin.join(id, from.ip());
             self.slots.serve(id, from.ip(), move |slot| async move {
-                if let Err(error) = share.run(pin!(serve(incoming, slot))).await {
+                if let Err(error) = member.run(pin!(serve(incoming, slot))).await {
                     tracing::debug!(%error, %from, client = id.0, "client connection closed");
                 }
             });

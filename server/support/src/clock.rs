@@ -9,20 +9,19 @@ use rustix::time::{ClockId, clock_gettime};
 /// A monotonic clock that starts at zero, and access to the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    start: Duration,
+    start_us: u64,
 }
 
 impl Clock {
     /// Creates a clock whose zero is now.
     pub fn start() -> Clock {
-        Clock { start: since_boot() }
+        Clock { start_us: since_boot_us() }
     }
 
     /// The time since the clock started. It includes time during which the machine was suspended,
     /// so that a resumed leader does not trust an expired lease.
     pub fn now(&self) -> Micros {
-        let elapsed = since_boot().saturating_sub(self.start);
-        Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
+        Micros(since_boot_us().saturating_sub(self.start_us))
     }
 
     /// The wall clock, in Unix milliseconds. It affects the replicated state only through the
@@ -44,11 +43,7 @@ impl Clock {
 }
 
 /// Reads `CLOCK_BOOTTIME`, because `Instant` does not advance while the machine is suspended.
-fn since_boot() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().expect("the time since boot is not negative")
-}
-
-/// Returns the CPU time that the calling thread has used.
-pub fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().expect("CPU time is not negative")
+fn since_boot_us() -> u64 {
+    let time = clock_gettime(ClockId::Boottime);
+    time.tv_sec.cast_unsigned() * 1_000_000 + time.tv_nsec.cast_unsigned() / 1_000
 }

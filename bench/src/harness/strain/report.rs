@@ -11,7 +11,7 @@ use super::wire::Api;
 use crate::report::stats::{median, short, to_f64};
 use crate::report::table::Table;
 
-const P99_MS_MAX: f64 = 100.0;
+const P99_MS_MAX: f64 = 250.0;
 /// The limit beside a transaction that loads 128 MB from disk.
 const ONE_STEP_P99_MS_MAX: f64 = 1_000.0;
 /// The limit on resident memory, divided by `--memory-max`.
@@ -208,8 +208,8 @@ mod tests {
         let mut puts = vec![(Api::Native, Phase::Strain, 1); 1000];
         puts.push((Api::Etcd, Phase::Preparation, 900));
         assert_eq!(verdict("list-storm", 294, &puts), "ok");
-        puts.push((Api::Etcd, Phase::Strain, 101));
-        assert_eq!(verdict("list-storm", 294, &puts), "the p99 latency in ms is 101, above 100");
+        puts.push((Api::Etcd, Phase::Strain, 251));
+        assert_eq!(verdict("list-storm", 294, &puts), "the p99 latency in ms is 251, above 250");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! The runtime preempts a task only after 128 socket operations, whatever their size. Until then a
 //! client that keeps its socket busy would delay the other connections of its thread. Yielding also
-//! lets the time shares take effect.
+//! ends its turn in the round robin.
 
 use tokio::task::yield_now;
 
