@@ -105,7 +105,7 @@ impl Clients {
             }
             Notice::DrainClients => {
                 self.drain.begin();
-                self.queues.read().values().for_each(|queue| ClientQueue::wake(queue));
+                self.wake_all();
             }
         }
     }
@@ -132,7 +132,7 @@ impl Clients {
         self.closing.subscribe()
     }
 
-    /// Tells all connections to end.
+    /// Tells all connections to end, and signals their queues.
     pub(crate) fn begin_close(&self, closing: Closing) {
         let availability = Availability::Stopping;
         self.notify(Notice::Availability(AvailabilityReport {
@@ -140,6 +140,11 @@ impl Clients {
             ..Default::default()
         }));
         self.closing.send_replace(closing);
+        self.wake_all();
+    }
+
+    fn wake_all(&self) {
+        self.queues.read().values().for_each(|queue| ClientQueue::wake(queue));
     }
 
     /// Tells all connections to end, and waits up to `limit` for them to do so.

@@ -106,6 +106,8 @@ pub struct Dispatcher<S> {
     messages: Messages,
     /// Linearizable reads submitted since the last flush. They share one read-index confirmation.
     unconfirmed: Vec<Read>,
+    /// The number of reads in the previous batch, for which the next batch allocates at once.
+    batch_reads: usize,
     /// Read requests that are ready to be answered from the state. They wait for room in the output
     /// buffer.
     confirmed: Confirmed,
@@ -156,6 +158,7 @@ impl Service {
             inputs: Vec::new(),
             messages: Messages::default(),
             unconfirmed: Vec::new(),
+            batch_reads: 0,
             confirmed: Confirmed::default(),
             is_unfinished: false,
             read_budget: Usage::BUDGET,

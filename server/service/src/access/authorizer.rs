@@ -96,20 +96,25 @@ impl Authorizer {
         let newest = Some(service.replica.signals.permissions_version.load(Ordering::Acquire));
         if self.version != newest || self.trust != Trust::Full {
             self.version = newest;
-            if !self.needs_enforcement && service.needs_authentication_enabled(&self.caller) {
-                // Drop the cached permissions, so that they are evaluated again below.
-                (self.needs_enforcement, self.access_control) = (true, Arc::default());
-            }
-            let state = service.replica.read_state();
-            self.trust = if service.is_known(&state) {
-                Trust::Full
-            } else if service.may_decide_access(&state) {
-                Trust::AccessOnly
-            } else {
-                Trust::None
-            };
-            self.refresh_from(&state);
+            self.reload(service);
         }
+    }
+
+    #[cold]
+    fn reload(&mut self, service: &Service) {
+        if !self.needs_enforcement && service.needs_authentication_enabled(&self.caller) {
+            // Drop the cached permissions, so that they are evaluated again below.
+            (self.needs_enforcement, self.access_control) = (true, Arc::default());
+        }
+        let state = service.replica.read_state();
+        self.trust = if service.is_known(&state) {
+            Trust::Full
+        } else if service.may_decide_access(&state) {
+            Trust::AccessOnly
+        } else {
+            Trust::None
+        };
+        self.refresh_from(&state);
     }
 
     /// Fails with a retryable error while this node may not decide the client's access. Use this for

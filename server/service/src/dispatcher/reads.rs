@@ -53,6 +53,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.is_sole_voter() {
             self.confirmed.push(read);
         } else {
+            if self.unconfirmed.is_empty() {
+                self.unconfirmed.reserve(self.batch_reads);
+            }
             self.unconfirmed.push(read);
         }
     }
@@ -60,6 +63,7 @@ impl<S: ReplySink> Dispatcher<S> {
     #[inline(never)]
     fn request_read_confirmation(&mut self) {
         let reads = mem::take(&mut self.unconfirmed);
+        self.batch_reads = reads.len();
         let reply_to = self.register(Slot::Reads(reads));
         self.inputs.push(Input::Read(reply_to));
     }

@@ -246,6 +246,7 @@ impl Connection {
     }
 
     /// The connection's load, including the input that is not parsed yet.
+    #[inline]
     pub(super) fn load(&self) -> Load {
         let (load, next_bytes) = (self.dispatcher.load(), self.intake.next_bytes());
         let has_more = load.has_more || self.intake.buffer.len() > next_bytes;

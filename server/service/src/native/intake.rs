@@ -83,9 +83,11 @@ impl Intake {
     }
 
     /// Returns the length of the next request, or 0 if its header has not arrived.
+    #[inline]
     pub(crate) fn next_bytes(&self) -> usize {
         let header = match &self.skipping_frame {
             Some(skipping) => Some(skipping.frame.header()),
+            None if self.buffer.is_empty() => None,
             None => frame::peek(&self.buffer, u32::MAX).unwrap_or_default(),
         };
         header.map_or(0, |header| frame::HEADER_BYTES + header.body_bytes as usize)

@@ -20,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, tim
 use super::connection::Connection;
 use super::handshake::shut_down;
 use super::renewals;
-use crate::clients::{Closing, closed};
+use crate::clients::Closing;
 use crate::limits::connection_slots::SlotHandle;
 use crate::limits::inline_slots::{INLINE_TERM, Move, Placement};
 use crate::limits::pacing::Pacer;
@@ -88,7 +88,9 @@ async fn serve(
 ) -> io::Result<Move> {
     let service = Arc::clone(connection.dispatcher.service());
     let (queue, mut closing) = (connection.dispatcher.queue(), service.closing());
-    let (mut closed, mut term) = (pin!(closed(&mut closing)), pin!(sleep(INLINE_TERM)));
+    // The replica may have ended already.
+    closing.mark_changed();
+    let mut term = pin!(sleep(INLINE_TERM));
     let mut stall_check = interval(STALL_CHECK);
     stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut renewal_check = interval(Duration::from_millis(renewals::CHECK_MS));
@@ -117,6 +119,14 @@ async fn serve(
         }
         if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
             return Ok(next);
+        }
+        // The end of the replica signals the queue. Waiting on the channel too would take a lock
+        // that all connections share, in every iteration.
+        let has_changed = closing.has_changed().unwrap_or(true);
+        let end = if has_changed { *closing.borrow_and_update() } else { Closing::No };
+        if end != Closing::No {
+            timeout(TRANSFER_TIMEOUT, write_last_replies(connection, &mut write, end)).await??;
+            return linger(&mut read).await.map(|()| Move::End);
         }
         let has_capacity = connection.dispatcher.has_capacity();
         if has_capacity {
@@ -160,11 +170,6 @@ async fn serve(
                 connection.renew_sessions(u64::try_from(STARTED.elapsed().as_millis()).unwrap_or(0));
             }
             () = &mut term, if placement == Placement::Inline => return Ok(Move::ToClientThread),
-            closing = &mut closed => {
-                let last = write_last_replies(connection, &mut write, closing);
-                timeout(TRANSFER_TIMEOUT, last).await??;
-                return linger(&mut read).await.map(|()| Move::End);
-            }
         }
     }
 }
