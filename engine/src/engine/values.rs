@@ -12,6 +12,7 @@ use crate::event::Event;
 use crate::mutant;
 use crate::mutant::Mutant;
 use crate::segment::slots::Purpose;
+use crate::segment::writer::{FrameCache, NoCache};
 use crate::types::{ValueRequest, ValueSlots, ValuesOwner};
 use crate::values::batch::ValueBatch;
 use crate::values::cleaner::ValueIndex;
@@ -227,11 +228,15 @@ impl<D: Disk> Engine<D> {
         if let Some(slot) = ready_slot.filter(|_| self.would_block_log(owner)) {
             return self.roll_early(now_us, slot);
         }
-        let Some(built) =
-            self.values.next_frame(owner, ready_slot, self.capture_seq, &mut self.warming)
-        else {
+        // History holds no current values, and its newest changes are in the caller's memory.
+        let is_history = owner == ValuesOwner::History;
+        let cache: &mut dyn FrameCache = if is_history { &mut NoCache } else { &mut self.warming };
+        let Some(built) = self.values.next_frame(owner, ready_slot, self.capture_seq, cache) else {
             return false;
         };
+        if is_history && built.opens.is_some() {
+            self.warming.evict(built.slot);
+        }
         self.submit_frame(Class::Cleaning, Owner::Values, built);
         if mutant::is(Mutant::ValuesAnnouncedInFlight) {
             self.report_placed_values(events);

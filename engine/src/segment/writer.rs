@@ -60,10 +60,8 @@ pub(crate) trait FrameCache {
 }
 
 /// Caches nothing.
-#[cfg(test)]
 pub(crate) struct NoCache;
 
-#[cfg(test)]
 impl FrameCache for NoCache {
     fn begin_segment(&mut self, _: u32) {}
 

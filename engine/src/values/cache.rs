@@ -177,14 +177,12 @@ impl ValueCache {
         self.scan_bytes_left.store(bytes, Ordering::Relaxed);
     }
 
-    /// Like [`ValueCache::put`], but only within the allowance for scans, and without evicting.
+    /// Like [`ValueCache::put`], but only within the allowance for scans. The value may evict
+    /// another one, because overwritten values would otherwise keep a full cache for themselves.
     pub(crate) fn put_scanned(&self, wanted: &ValueRequest, value: &[u8], salt: u64) {
         let bytes = (wanted.bytes() + OVERHEAD_BYTES) as u64;
         let spend = |left: u64| left.checked_sub(bytes);
-        let has_room = |shard: &Shard| shard.weight() + bytes <= shard.capacity();
-        if self.scan_bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
-            && has_room(&self.shard(wanted.location).read())
-        {
+        if self.scan_bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
             self.put(wanted, value, salt);
         }
     }
@@ -259,6 +257,20 @@ mod tests {
         cache.resize(1 << 30, 1 << 30);
         fill();
         assert_eq!(cache.held_bytes(), before);
+    }
+
+    /// Regression: once overwritten values had filled the cache, it admitted no scanned value.
+    #[test]
+    fn repeated_scan_displaces_values_that_are_no_longer_read() {
+        let cache = ValueCache::new(4 << 20);
+        cache.allow_scans(u64::MAX);
+        let scan = |numbers: std::ops::Range<u64>| {
+            let missing = numbers.map(wanted).filter(|it| cache.get(it.location, 1).is_none());
+            missing.map(|it| cache.put_scanned(&it, &[7; 1_000], 1)).count()
+        };
+        scan(0..10_000);
+        let misses = [(); 3].map(|()| scan(10_000..11_000));
+        assert_eq!((misses[0], misses[2]), (1_000, 0));
     }
 
     #[test]

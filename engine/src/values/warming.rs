@@ -1,12 +1,15 @@
 //! Chooses the segments in the [`SegmentCache`], and loads missing ones in the background.
 //!
-//! A segment enters the cache as it is written. Segments with the smallest share of live values
-//! leave first. Other segments are loaded only into free space, densest first, so a store that
-//! exceeds the cache causes no churn. Reads do not influence the choice: the value cache keeps
-//! frequently read values of the other segments.
+//! The cache holds the segments with the largest share of live values, up to one slot plus
+//! [`LIVE_BYTES_FACTOR`] times the live bytes. A segment enters as it is written. Other segments are
+//! loaded only into free space, so a store that exceeds the cache causes no churn. Reads do not
+//! influence the choice: the value cache keeps the values that clients read from other segments.
 //!
 //! The segments with the last [`Options::tail_bytes_max`] of log writes stay even without live
 //! values, because watches and lagging peers read them.
+//!
+//! A new segment takes the memory of an evicted one, so a cache that has stopped growing causes no
+//! page faults.
 //!
 //! While the log is quiet, the [`Packer`] reduces sealed segments to their useful values.
 //!
@@ -41,15 +44,13 @@ const READ_BYTES: u64 = 1 << 20;
 /// Whole copies take at most one slot plus this multiple of the live bytes, so that a small store
 /// stays small. Under uniformly random overwrites, that much log holds 98% of the live values.
 const LIVE_BYTES_FACTOR: u64 = 4;
-/// A segment is loaded only if at least this fraction (1/N) of it is live.
-const LOAD_LIVE_DIVISOR: u64 = 32;
+/// A sealed segment is worth its memory only if more than this fraction (1/N) of it is live.
+const LIVE_DIVISOR: u64 = 32;
 /// Loads leave this fraction (1/N) of the limit free, so that a fluctuating limit does not evict
 /// and reload the same segment.
 const LOAD_SLACK_DIVISOR: u64 = 8;
-/// One plan evicts about this much at most, because unmapping is slow without huge pages.
-const EVICTED_BYTES_MAX: u64 = 256 << 20;
-/// The memory of an evicted segment is unmapped if no new segment takes it within this many plans.
-const SPARE_PLANS_MAX: u32 = 20;
+/// One plan unmaps about this much at most, because unmapping is slow without huge pages.
+const UNMAPPED_BYTES_MAX: u64 = 256 << 20;
 /// A segment of the tail is not packed until this many plans after its last write.
 const FRESH_PLANS: u64 = 20;
 
@@ -77,8 +78,10 @@ pub(crate) struct Warming {
     reading: Option<(u32, u64)>,
     /// The buffer of the previous read, for reuse.
     buf: Option<AlignedBuf>,
-    /// The memory of the segment that was evicted last, and the number of plans since then.
-    spare: Option<(SpareMemory, u32)>,
+    /// The memory of evicted segments, oldest first.
+    spares: VecDeque<SpareMemory>,
+    /// The log file whose copy gives way to the next new segment, if the budget cannot hold both.
+    victim: Option<u32>,
 }
 
 /// The values of [`Warming::written_bytes`] and [`Warming::plans`] after a segment's newest write.
@@ -127,7 +130,8 @@ impl Warming {
             queue: VecDeque::new(),
             reading: None,
             buf: None,
-            spare: None,
+            spares: VecDeque::new(),
+            victim: None,
         };
         if let Some(segment) = resumed.filter(|_| warming.admits_open_segments()) {
             warming.admit(segment.slot, segment.end);
@@ -142,8 +146,7 @@ impl Warming {
     }
 
     pub(crate) fn cached_bytes(&self) -> u64 {
-        let spare = self.spare.as_ref().map_or(0, |(spare, _)| spare.resident_bytes());
-        self.cache.resident_bytes() + self.packer.resident_bytes() + spare
+        self.cache.resident_bytes() + self.packer.resident_bytes() + self.spare_bytes()
     }
 
     pub(crate) fn take_prefault(&mut self) -> Option<Prefault> {
@@ -153,9 +156,8 @@ impl Warming {
 
     pub(crate) fn evict(&mut self, slot: u32) {
         self.packer.forget(slot);
-        if let Some(spare) = self.cache.remove(slot) {
-            self.spare = Some((spare, 0));
-        }
+        self.spares.extend(self.cache.remove(slot));
+        self.victim.take_if(|victim| *victim == slot);
         self.queue.retain(|queued| *queued != slot);
         self.tail.remove(&slot);
     }
@@ -181,8 +183,8 @@ impl Warming {
         for slot in self.packer.incomplete(live_bytes) {
             self.evict(slot);
         }
-        let unused_bytes =
-            self.cached_bytes() - self.cache.filled_bytes() - self.packer.packed_bytes();
+        let used_bytes = self.cache.filled_bytes() + self.packer.packed_bytes();
+        let unused_bytes = self.cached_bytes() - self.spare_bytes() - used_bytes;
         let usable_bytes = bytes_max.saturating_sub(unused_bytes);
         self.tail.retain(|_, newest| self.written_bytes - newest.written_bytes < self.tail_bytes);
         let tail_bytes = self.tail.keys().filter_map(|slot| Some(self.cache.filled(*slot)?.end));
@@ -200,9 +202,11 @@ impl Warming {
             planned_bytes = self.admit_fitting(cached, loadable, usable_bytes, wanted_bytes);
             self.begin_packing(cached, bytes_max);
         }
-        let has_room = self.cached_bytes() <= bytes_max;
-        let spare = self.spare.take().map(|(spare, plans)| (spare, plans + 1));
-        self.spare = spare.filter(|(_, plans)| has_room && *plans <= SPARE_PLANS_MAX);
+        let is_full = planned_bytes + self.slot_bytes > bytes_max;
+        let sparsest =
+            cached.iter().rfind(|it| !it.is_open && self.cache.filled(it.slot).is_some());
+        self.victim = sparsest.filter(|_| is_full).map(|it| it.slot);
+        self.release_spares(bytes_max, wanted_bytes);
         planned_bytes + unused_bytes
     }
 
@@ -219,9 +223,7 @@ impl Warming {
     pub(crate) fn pack(&mut self, now_us: u64, index: &dyn CacheIndex) {
         if let Some((slot, packed)) = self.packer.step(now_us, index, self.plans) {
             self.tail.remove(&slot);
-            if let Some(spare) = self.cache.set_packed(slot, packed) {
-                self.spare = Some((spare, 0));
-            }
+            self.spares.extend(self.cache.set_packed(slot, packed));
         }
     }
 
@@ -260,14 +262,15 @@ impl Warming {
         }
     }
 
-    /// Evicts segments that exceed a limit or have no live values, and returns whether there were
-    /// any. `cached` is in the order of preference. Only `usable_bytes` limits the copies that are
+    /// Evicts segments that exceed a limit or are too sparse, and returns whether there were any.
+    /// `cached` is in the order of preference. Only `usable_bytes` limits the copies that are
     /// packed or about to be.
     fn evict_excess(&mut self, slots: &SlotTable, cached: &[Candidate], usable_bytes: u64) -> bool {
         let (mut total, mut whole, mut excess) = (0, 0, Vec::new());
         for it in cached {
-            let is_useful =
-                it.is_open || ((it.live_bytes > 0 || it.is_in_tail) && slots.is_immutable(it.slot));
+            let is_wanted =
+                it.live_bytes > it.bytes / LIVE_DIVISOR || it.is_in_tail || it.wants_packing;
+            let is_useful = it.is_open || (is_wanted && slots.is_immutable(it.slot));
             let whole_bytes = if it.is_packed || it.wants_packing { 0 } else { it.bytes };
             if is_useful
                 && total + it.bytes <= usable_bytes
@@ -278,8 +281,9 @@ impl Warming {
                 excess.push(it.slot);
             }
         }
-        let count = EVICTED_BYTES_MAX.div_ceil(self.slot_bytes);
-        (0..count).zip(excess.iter().rev()).for_each(|(_, slot)| self.evict(*slot));
+        for slot in &excess {
+            self.evict(*slot);
+        }
         !excess.is_empty()
     }
 
@@ -324,13 +328,28 @@ impl Warming {
         }
     }
 
+    /// Unmaps the spare memory beyond `bytes_max`, and beyond `wanted_bytes` except for the next
+    /// segment's.
+    fn release_spares(&mut self, bytes_max: u64, wanted_bytes: u64) {
+        for _ in 0..UNMAPPED_BYTES_MAX.div_ceil(self.slot_bytes) {
+            let limit = if self.spares.len() > 1 { bytes_max.min(wanted_bytes) } else { bytes_max };
+            if self.cached_bytes() <= limit || self.spares.pop_back().is_none() {
+                return;
+            }
+        }
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.spares.iter().map(SpareMemory::resident_bytes).sum()
+    }
+
     fn admits_open_segments(&self) -> bool {
         self.is_enabled && self.slot_bytes <= self.bytes_max
     }
 
     /// Starts caching log file `slot`, and queues the load of its bytes before `end`.
     fn admit(&mut self, slot: u32, end: u64) {
-        self.cache.insert(slot, self.slot_bytes, end, self.spare.take().map(|(spare, _)| spare));
+        self.cache.insert(slot, self.slot_bytes, end, self.spares.pop_front());
         if end > 0 {
             self.queue.push_back(slot);
         }
@@ -343,7 +362,7 @@ impl Warming {
         let sealed_end = slots.sealed_in(slot).map_or(self.slot_bytes, |segment| segment.end);
         let whole_bytes = filled.as_ref().map_or(sealed_end, |filled| filled.end);
         let (is_cached, newest) = (filled.is_some() || packed.is_some(), self.tail.get(&slot));
-        let is_loadable = slots.is_immutable(slot) && live_bytes > whole_bytes / LOAD_LIVE_DIVISOR;
+        let is_loadable = slots.is_immutable(slot) && live_bytes > whole_bytes / LIVE_DIVISOR;
         let wants_packing = match filled {
             _ if !slots.is_immutable(slot) => false,
             Some(filled) => filled.start == 0 && self.packer.wants_whole(live_bytes, filled.end),
@@ -368,6 +387,9 @@ impl FrameCache for Warming {
     fn begin_segment(&mut self, slot: u32) {
         self.evict(slot);
         if self.admits_open_segments() {
+            if let Some(victim) = self.victim.filter(|_| self.spares.is_empty()) {
+                self.evict(victim);
+            }
             self.admit(slot, 0);
         }
     }

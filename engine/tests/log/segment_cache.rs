@@ -7,8 +7,8 @@ use bytes::Bytes;
 use engine::disk::simulated::{OpKind, SimFaults};
 use engine::fuzzing::{World, small_options};
 use engine::{
-    CacheIndex, CachePolicy, Location, Options, StoredValue, ValueRequest, ValueUsage, crc,
-    value_footprint,
+    CacheIndex, CachePolicy, Event, Location, Options, StoredValue, ValueBatch, ValueRequest,
+    ValueUsage, crc, value_footprint,
 };
 
 use crate::values::all_wanted;
@@ -18,12 +18,7 @@ const PLENTY: u64 = 1 << 30;
 
 type Values = Vec<(ValueRequest, Bytes)>;
 
-/// Writes values into five log files. No other cache retains them.
-fn written() -> (World, Values) {
-    written_with_tail(0)
-}
-
-fn written_with_tail(tail_bytes_max: usize) -> (World, Values) {
+fn opened(tail_bytes_max: usize) -> World {
     let options = Options {
         tail_bytes_max,
         cache_bytes_max: 1 << 30,
@@ -32,6 +27,20 @@ fn written_with_tail(tail_bytes_max: usize) -> (World, Values) {
     };
     let mut world = World::new(1, options, SimFaults::none());
     world.open_and_check("first open");
+    world
+}
+
+fn segment_bytes(world: &mut World) -> u64 {
+    world.engine().status().segment_cache_bytes
+}
+
+/// Writes values into five log files. No other cache retains them.
+fn written() -> (World, Values) {
+    written_with_tail(0)
+}
+
+fn written_with_tail(tail_bytes_max: usize) -> (World, Values) {
+    let mut world = opened(tail_bytes_max);
     world.append_entries(1, 450, 10_000);
     world.settle();
     let values = all_wanted(&mut world);
@@ -138,14 +147,41 @@ fn sparsest_segment_is_evicted_first_and_loaded_again() {
 }
 
 #[test]
-fn small_store_stays_small() {
+fn cache_shrinks_and_grows_with_the_store() {
     let (mut world, values) = written();
-    let live: Values = values.into_iter().step_by(100).collect();
-    // The cache keeps the memory of one evicted segment for a few resizes.
-    (0..25).for_each(|_| resize(&mut world, PLENTY, &live));
-    assert!(world.engine().status().segment_cache_bytes <= SLOT_BYTES + 4 * 50_000);
-    resize(&mut world, 0, &live);
-    assert_eq!(world.engine().status().segment_cache_bytes, 0);
+    let full = segment_bytes(&mut world);
+    let few: Values = values.iter().step_by(100).cloned().collect();
+    resize(&mut world, PLENTY, &few);
+    // The open segment stays, and so does the memory for the next one.
+    assert!(segment_bytes(&mut world) <= full - 3 * (SLOT_BYTES - 100_000));
+    resize(&mut world, PLENTY, &values);
+    assert_eq!(cached_count(&mut world, &values), values.len());
+    assert_eq!(segment_bytes(&mut world), full);
+    resize(&mut world, 0, &values);
+    assert_eq!(segment_bytes(&mut world), 0);
+}
+
+/// Regression: beside a large store, one live value kept a whole segment in memory.
+#[test]
+fn nearly_dead_segment_leaves_although_the_cache_has_room() {
+    let (mut world, mut live) = written();
+    let dead: Values = live.extract_if(.., |it| it.0.location.slot() == 1).collect();
+    live.push(dead[0].clone());
+    resize(&mut world, PLENTY, &live);
+    assert_eq!(cached_count(&mut world, &dead), 0);
+    assert_eq!(cached_count(&mut world, &live), live.len() - 1);
+}
+
+#[test]
+fn history_takes_no_memory() {
+    let (mut world, mut batch) = (opened(0), ValueBatch::default());
+    let before = segment_bytes(&mut world);
+    batch.push(b"run", &[7; 10_000], crc(&[7; 10_000]));
+    world.engine().append_history_values(batch);
+    world.turn_until("history", |world| {
+        world.events.iter().any(|event| matches!(event, Event::ValuesPlaced { .. }))
+    });
+    assert_eq!(segment_bytes(&mut world), before);
 }
 
 #[test]
@@ -240,14 +276,7 @@ impl CacheIndex for Index {
 
 /// Writes 1,000 values of 256 bytes, each in its own frame, and maintains the caches meanwhile.
 fn slowly_written() -> (World, Values) {
-    let options = Options {
-        tail_bytes_max: 0,
-        cache_bytes_max: 1 << 30,
-        caches_segments: true,
-        ..small_options()
-    };
-    let mut world = World::new(1, options, SimFaults::none());
-    world.open_and_check("first open");
+    let mut world = opened(0);
     for number in 1..=1_000 {
         world.append_entries(1, 1, 256);
         world.settle();
@@ -277,7 +306,7 @@ fn slowly_written_values_are_listed_from_memory_also_after_a_restart() {
     assert_eq!(scan(&mut world, &values), 0);
     let live: u64 = index.live_bytes.values().sum();
     let (status, open) = (world.engine().status(), SLOT_BYTES);
-    assert!(status.segment_cache_bytes <= open + 2 * live, "{}", status.segment_cache_bytes);
+    assert!(status.segment_cache_bytes <= 2 * open + 2 * live, "{}", status.segment_cache_bytes);
     assert_eq!(status.cached_bytes, 0);
 
     world.open_and_check("restart");

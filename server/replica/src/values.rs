@@ -86,8 +86,8 @@ pub(crate) enum FeedReader {
 
 impl Purpose {
     /// Chooses whether the values of this read are cached. Client reads are cached because they
-    /// tend to repeat; large scans evict nothing. No other read is cached; for example, a
-    /// compare-and-set is about to overwrite the value that it reads.
+    /// tend to repeat; large scans use only free memory. No other read is cached; for example,
+    /// a compare-and-set is about to overwrite the value that it reads.
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
