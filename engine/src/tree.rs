@@ -135,6 +135,14 @@ impl<V: Clone, K: StoredKey> Tree<V, K> {
         hinted.unwrap_or_else(search).map(|item| &item.value)
     }
 
+    /// Returns the first entry from `key` on, and sets `hint` to the [position](Tree::position) of
+    /// `key`. Skips the search if `hint` is that position already.
+    pub fn seek_from(&self, key: &[u8], hint: &mut Hint) -> Option<(&K, &V)> {
+        let (Ok(path) | Err(path)) = self.locate(key, *hint);
+        *hint = Hint(Some(path));
+        self.root.item_from(&path).map(|item| (&item.key, &item.value))
+    }
+
     /// Returns the value at the position `hint`, which may belong to any key.
     #[inline]
     pub fn peek(&self, hint: Hint) -> Option<&V> {

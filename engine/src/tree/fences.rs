@@ -34,6 +34,12 @@ impl<'a> Fences<'a> {
         Some(self.low?.shared_bytes(self.high?))
     }
 
+    /// Returns whether a search for `key` reaches the node.
+    pub(super) fn contain(self, key: &[u8]) -> bool {
+        self.low.is_none_or(|low| low.as_slice() <= key)
+            && self.high.is_none_or(|high| key < high.as_slice())
+    }
+
     /// Returns whether the node is the last one on its level.
     pub(super) fn is_rightmost(self) -> bool {
         self.high.is_none()

@@ -148,8 +148,7 @@ impl Heads {
         for item in sorted {
             let key = &*item.key().contiguous();
             assert!(self.compare_prefix(&sorted[0], key).is_eq());
-            assert!(fences.low.is_none_or(|low| low.as_slice() <= key));
-            assert!(fences.high.is_none_or(|high| key < high.as_slice()));
+            assert!(fences.contain(key));
         }
     }
 }

@@ -213,20 +213,45 @@ impl<V, K: StoredKey> Node<V, K> {
         leaf.items().iter().skip(at.saturating_sub(1)).take(2).map(|item| &item.key)
     }
 
-    /// Returns the result of [`Node::get`] if `path` proves it: the path leads to the key, or
-    /// between a smaller and a greater key of one leaf.
+    /// Returns the first item at or after a path that [`Node::locate`] has returned.
+    pub(super) fn item_from(&self, path: &Path) -> Option<&Item<V, K>> {
+        let (mut node, mut level, mut next) = (self, 0, None);
+        while let Kind::Inner(inner) = node.kind() {
+            let at = path.at(level);
+            next = inner.children().get(at + 1).or(next);
+            (node, level) = (&inner.children()[at], level + 1);
+        }
+        node.leaf().items().get(path.at(level)).or_else(|| Some(next?.item(&Path::FIRST)))
+    }
+
+    /// Returns the result of [`Node::get`] if `path` proves it: the path leads to the key, or to
+    /// the position at which the key belongs.
     #[inline]
     #[expect(clippy::option_option, reason = "a proven absence differs from a wrong path")]
     pub(super) fn follow(&self, path: &Path, key: &[u8]) -> Option<Option<&Item<V, K>>> {
         let (leaf, at) = self.leaf_at(path)?;
-        let item = leaf.items().get(at)?;
-        match item.key.compare(key) {
-            Ordering::Equal => Some(Some(item)),
-            Ordering::Greater => {
-                leaf.items()[at.checked_sub(1)?].key.compare(key).is_lt().then_some(None)
+        let (before, after) = leaf.items().split_at_checked(at)?;
+        if let Some(item) = after.first() {
+            match item.key.compare(key) {
+                Ordering::Equal => return Some(Some(item)),
+                Ordering::Greater => {}
+                Ordering::Less => return None,
             }
-            Ordering::Less => None,
         }
+        let is_inside = !before.is_empty() && !after.is_empty();
+        let follows = before.last().is_none_or(|item| item.key.compare(key).is_lt());
+        (follows && (is_inside || self.fences_at(path).contain(key))).then_some(None)
+    }
+
+    /// Returns the fences of the leaf at the end of a valid `path`.
+    fn fences_at(&self, path: &Path) -> Fences<'_> {
+        let (mut node, mut level, mut fences) = (self, 0, Fences::NONE);
+        while let Kind::Inner(inner) = node.kind() {
+            let at = path.at(level);
+            fences = fences.of_child(inner.separators(), at);
+            (node, level) = (&inner.children()[at], level + 1);
+        }
+        fences
     }
 
     /// Returns the number of keys less than `key`.

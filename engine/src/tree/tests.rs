@@ -282,6 +282,26 @@ fn hints_are_accurate_and_stale_hints_are_harmless() {
 }
 
 /// Each batch is prefetched before its first change, so the later hints of a batch may be stale.
+/// The tree has three levels, so a successor may be in the next leaf or below the next inner node.
+#[test]
+fn one_search_finds_the_successor_and_a_position_that_needs_no_other() {
+    let mut pair = Pair::of(scattered(8_000).map(|n| 2 * n + 1));
+    // Without their first and last keys, leaves have free positions next to both fences.
+    for n in scattered(8_000).take(2_000) {
+        pair.remove(&key(2 * n + 1));
+    }
+    assert_eq!(pair.tree.root.height(), 3);
+    let mut hint = Hint::NONE;
+    // Each key first gets the position of a neighbor, which is wrong across a fence.
+    for key in (0..=16_001).chain((0..=16_001).rev()).map(key) {
+        let found = pair.tree.seek_from(&key, &mut hint).map(|(key, value)| (&key[..], value));
+        assert_eq!(found, pair.tree.range(&key, None).next());
+        assert_eq!(hint, pair.tree.position(&key, Hint::NONE));
+        assert!(pair.tree.root.follow(&hint.0.unwrap(), &key).is_some());
+    }
+    assert!(Tree::<u64>::new().seek_from(b"key", &mut hint).is_none());
+}
+
 #[test]
 fn hinted_inserts_and_removals_match_the_model() {
     let mut pair = Pair::of((0..6_000).step_by(3));

@@ -233,6 +233,14 @@ impl Keys {
         self.tree.seek(key, hint).filter(|item| !self.has_ended(item.end))
     }
 
+    /// Returns the first key from `key` on, and sets `hint` to the position of `key`.
+    pub(crate) fn seek_from(&self, key: &[u8], hint: &mut Hint) -> Option<&CompactKey> {
+        match self.tree.seek_from(key, hint)? {
+            (next, item) if !self.has_ended(item.end) => Some(next),
+            _ => self.range(key, None).next().map(|(next, _)| next),
+        }
+    }
+
     /// Returns the item of a key, with the index's own copy of the key for sharing.
     pub(crate) fn entry(&self, key: &[u8]) -> Option<(&CompactKey, &Item)> {
         self.tree.get_entry(key).filter(|(_, item)| !self.has_ended(item.end))

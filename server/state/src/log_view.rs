@@ -60,7 +60,12 @@ impl BatchRef<'_> {
 impl<'a> LogView<'a> {
     pub(crate) fn open(keys: &'a Keys, log: LogKeys<'_>) -> Option<LogView<'a>> {
         let head = Head::decode(inline(keys.item(&log.head())?))?;
-        Some(LogView { keys, name: LogKey::from_slice(log.0), head })
+        Some(LogView::with_head(keys, log, head))
+    }
+
+    /// Like [`LogView::open`], for a caller that has already read the log's current head.
+    pub(crate) fn with_head(keys: &'a Keys, log: LogKeys<'_>, head: Head) -> LogView<'a> {
+        LogView { keys, name: LogKey::from_slice(log.0), head }
     }
 
     /// Returns the log's name.

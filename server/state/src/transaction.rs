@@ -513,10 +513,11 @@ impl Execution<'_, '_> {
     }
 
     /// Returns whether the first key from `key` on is a record of the same prefix. Readers would
-    /// miss a key that is created before that record.
-    fn has_record_from(&self, key: &[u8]) -> bool {
-        let next = self.edit.keys().range(key, None).next();
-        next.is_some_and(|(next, _)| record_position(prefix_of(key), &next.bytes()).is_some())
+    /// miss a key that is created before that record. Leaves the key's position as the hint, so
+    /// that its put needs no search.
+    fn has_record_from(&mut self, key: &[u8]) -> bool {
+        let next = self.edit.keys().seek_from(key, &mut self.transaction.hint);
+        next.is_some_and(|next| record_position(prefix_of(key), &next.bytes()).is_some())
     }
 
     fn put_with_lease(

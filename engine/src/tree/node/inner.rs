@@ -54,6 +54,10 @@ impl<V, K: StoredKey> Inner<V, K> {
         &self.children
     }
 
+    pub(in crate::tree) fn separators(&self) -> &[Key] {
+        &self.separators
+    }
+
     pub(in crate::tree) fn counts(&self) -> &[u64] {
         &self.counts
     }

@@ -89,37 +89,38 @@ impl Execution<'_, '_> {
         if operation.opcode == LogOpcode::Delete {
             return self.delete_log(placed, log, first != 0);
         }
-        let due_ms = self.view(log).and_then(|view| view.due_ms());
+        let (stored, due_ms) =
+            self.view(log).map_or((None, None), |it| (Some(it.head), it.due_ms()));
         match operation.opcode {
-            LogOpcode::Append => self.append(placed, operation)?,
-            LogOpcode::Open => self.open_cursor(operation)?,
+            LogOpcode::Append => self.append(placed, operation, stored)?,
+            LogOpcode::Open => self.open_cursor(operation, stored)?,
             LogOpcode::Advance => self.advance_cursor(operation)?,
-            LogOpcode::Move => self.move_consumer(operation)?,
+            LogOpcode::Move => self.move_consumer(operation, stored)?,
             LogOpcode::Forget => {
-                if self.view(log).is_some() {
+                if stored.is_some() {
                     self.edit.delete(&cursor_key(operation, first));
                 }
             }
             LogOpcode::Trim => self.trim(log, first)?,
             LogOpcode::Retain => {
                 let retention = LogRetention { age_ms: first, bytes: second };
-                let head = Head { retention, ..self.create_log(log)? };
+                let head = Head { retention, ..self.create_log(log, stored)? };
                 self.put_inline(&log.head(), &head.encode());
             }
             LogOpcode::Delete => unreachable!("a delete is executed above"),
             LogOpcode::BeginRestore => {
-                let head = Head { is_restoring: true, ..self.create_log(log)? };
+                let head = Head { is_restoring: true, ..self.create_log(log, stored)? };
                 self.put_inline(&log.head(), &head.encode());
             }
             LogOpcode::RestoreBatch => {
-                self.check_restore(operation)?;
-                self.add_batch(placed, operation, second)?;
+                let head = self.check_restore(operation, stored)?;
+                self.add_batch(placed, operation, head, second)?;
             }
             LogOpcode::RestoreCursor => {
-                self.check_restore(operation)?;
+                self.check_restore(operation, stored)?;
                 self.put_cursor(operation, Cursor { progress: second, ..Cursor::default() })?;
             }
-            LogOpcode::FinishRestore => self.finish_restore(operation, second, third)?,
+            LogOpcode::FinishRestore => self.finish_restore(operation, stored, second, third)?,
             LogOpcode::Expire => self.expire_log(log),
             LogOpcode::Merge => self.merge(placed, operation),
         }
@@ -152,14 +153,10 @@ impl Execution<'_, '_> {
         keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, log))
     }
 
-    /// Returns the head of a log that is available, and creates the log if it does not exist.
-    fn create_log(&mut self, log: LogKeys<'_>) -> Executed<Head> {
-        if let Some(view) = self.view(log) {
-            return if view.is_restoring() {
-                Err(AbortReason::LogRestoring)
-            } else {
-                Ok(view.head)
-            };
+    /// Returns the head of a log that is available, and creates the log if it has no `stored` head.
+    fn create_log(&mut self, log: LogKeys<'_>, stored: Option<Head>) -> Executed<Head> {
+        if let Some(head) = stored {
+            return if head.is_restoring { Err(AbortReason::LogRestoring) } else { Ok(head) };
         }
         if self.edit.keys().item(LOG_KEYS).is_none() {
             // Ranges end before the logs, which would hide an application's keys from there on.
@@ -199,13 +196,18 @@ impl Execution<'_, '_> {
         Ok(Progress::Whole)
     }
 
-    fn append(&mut self, placed: &LocatedOperation<'_>, operation: &LogOperation<'_>) -> Executed {
+    fn append(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        operation: &LogOperation<'_>,
+        stored: Option<Head>,
+    ) -> Executed {
         let (log, [has_last, last, _]) = (operation.target().0, operation.arguments);
-        self.create_log(log)?;
-        if has_last != 0 && self.view(log).map(|view| view.last()) != Some(last) {
+        let head = self.create_log(log, stored)?;
+        if has_last != 0 && LogView::with_head(self.edit.keys(), log, head).last() != last {
             return Err(AbortReason::LogChanged);
         }
-        let first = self.add_batch(placed, operation, self.edit.ms())?;
+        let first = self.add_batch(placed, operation, head, self.edit.ms())?;
         self.first_position.get_or_insert(first);
         Ok(())
     }
@@ -215,10 +217,11 @@ impl Execution<'_, '_> {
         &mut self,
         placed: &LocatedOperation<'_>,
         operation: &LogOperation<'_>,
+        head: Head,
         time_ms: u64,
     ) -> Executed<u64> {
         let (log, position) = (operation.target().0, operation.highest_position());
-        let view = self.view(log).expect("the caller has found the log");
+        let view = LogView::with_head(self.edit.keys(), log, head);
         let summary = Batch::open(operation.value).expect("the operation is valid").summary();
         let last = view.last_batch();
         let first = position.saturating_sub(summary.extent);
@@ -252,7 +255,11 @@ impl Execution<'_, '_> {
                 self.put_inline(&log.task(last.position), &start_position.to_le_bytes());
             }
         }
-        self.edit.put(operation.key, Hint::NONE, self.new_value(placed, operation.value));
+        self.edit.put(
+            operation.key,
+            self.transaction.hint,
+            self.new_value(placed, operation.value),
+        );
         self.put_inline(&log.mark(position), &mark.encode());
         Ok(first)
     }
@@ -330,14 +337,15 @@ impl Execution<'_, '_> {
         }
     }
 
-    fn open_cursor(&mut self, operation: &LogOperation<'_>) -> Executed {
+    fn open_cursor(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) -> Executed {
         let ((log, part), epoch) = (operation.target(), self.edit.revision());
-        self.create_log(log)?;
-        let stored = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
-        let progress = match (stored, part, self.view(log)) {
-            (Some(cursor), ..) => cursor.progress,
-            (None, Part::Cursor(CursorKind::Consumer, _), Some(view)) => view.beginning(),
-            (None, ..) => 0,
+        let head = self.create_log(log, stored)?;
+        let progress = match (read_cursor(self.edit.keys(), &cursor_key(operation, epoch)), part) {
+            (Some(cursor), _) => cursor.progress,
+            (None, Part::Cursor(CursorKind::Consumer, _)) => {
+                LogView::with_head(self.edit.keys(), log, head).beginning()
+            }
+            (None, _) => 0,
         };
         *self.first_position = Some(progress);
         self.put_cursor(operation, Cursor { epoch, progress, ..Cursor::default() })
@@ -380,10 +388,10 @@ impl Execution<'_, '_> {
         )
     }
 
-    fn move_consumer(&mut self, operation: &LogOperation<'_>) -> Executed {
+    fn move_consumer(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) -> Executed {
         let (log, [position, ..]) = (operation.target().0, operation.arguments);
-        self.create_log(log)?;
-        let view = self.view(log).expect("the log has just been found or created");
+        let head = self.create_log(log, stored)?;
+        let view = LogView::with_head(self.edit.keys(), log, head);
         let progress = match position {
             0 => view.beginning(),
             u64::MAX => view.last() + 1,
@@ -407,27 +415,25 @@ impl Execution<'_, '_> {
     }
 
     /// Fails unless the operation belongs to the log's unfinished restore, and may raise the counter
-    /// of positions as far as it does.
-    fn check_restore(&self, operation: &LogOperation<'_>) -> Executed {
-        let (log, [id, ..]) = (operation.target().0, operation.arguments);
-        if !self.view(log).is_some_and(|view| view.is_restoring() && view.id() == id) {
-            return Err(AbortReason::Fenced);
-        }
+    /// of positions as far as it does. Returns the log's head.
+    fn check_restore(&self, operation: &LogOperation<'_>, stored: Option<Head>) -> Executed<Head> {
+        let [id, ..] = operation.arguments;
+        let head = stored.filter(|it| it.is_restoring && it.id == id).ok_or(AbortReason::Fenced)?;
         let (position, counter) = (operation.highest_position(), self.transaction.locks.grants);
         let is_allowed = position <= counter.max(self.edit.revision())
             || position < copied_position_limit(self.edit.ms());
-        if is_allowed { Ok(()) } else { Err(AbortReason::BadPosition) }
+        if is_allowed { Ok(head) } else { Err(AbortReason::BadPosition) }
     }
 
     fn finish_restore(
         &mut self,
         operation: &LogOperation<'_>,
+        stored: Option<Head>,
         deleted: u64,
         floor: u64,
     ) -> Executed {
-        self.check_restore(operation)?;
-        let log = operation.target().0;
-        let view = self.view(log).expect("the log is being restored");
+        let (log, head) = (operation.target().0, self.check_restore(operation, stored)?);
+        let view = LogView::with_head(self.edit.keys(), log, head);
         let is_in_order = match view.batch_from(0) {
             Some(first) => deleted < first.mark.first && floor <= first.position,
             None => floor <= deleted + 1,

@@ -1,7 +1,8 @@
 //! Appends: the positions of records, their counter, and retries.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Condition, Lifetime, Operation, record_key};
+use protocol::{Condition, Lifetime, Operation, record_key, record_position};
+use state::fuzzing::generator::Random;
 use state::fuzzing::harness::*;
 use state::{
     APPEND_LEVEL, AbortReason, ApplyError, Command, EntryBuilder, EntryError, LOG_LEVEL, Origin,
@@ -10,6 +11,7 @@ use state::{
 };
 
 use crate::golden::check;
+use crate::large_deletes::apply_in_steps;
 use crate::shorthands::{abort_reason, node_at, transact};
 
 fn record(value: impl Into<Bytes>) -> Operation {
@@ -95,6 +97,51 @@ fn record_is_never_appended_at_or_before_a_stored_one() {
     }
     let outcome = append(&mut node, 5, Origin::NONE, &[record("a")]);
     assert_eq!(outcome, Outcome::Appended { revision: 4, position: 6 });
+}
+
+/// Compares each append with a separate search for the first visible key from the record's key on.
+/// The records fill many leaves. Ended sessions and range deletes hide some until their purge.
+#[test]
+fn append_fails_exactly_if_the_next_visible_key_is_a_record() {
+    let (mut refused, mut before_hidden) = (0, 0);
+    for seed in 0..40 {
+        let (mut node, mut random) = (node_at(LOG_LEVEL), Random::new(seed));
+        let session = node.open(1);
+        let key = |position| record_key(b"log/", position);
+        let (endless, ephemeral) = (random.below(200), 200 + random.below(100));
+        for positions in (1..=ephemeral).collect::<Vec<_>>().chunks(50) {
+            let mut record_at = |at: &u64| {
+                let is_endless = *at < endless && random.below(2) == 0;
+                let life = if is_endless { Lifetime::Endless } else { Lifetime::Session(session) };
+                Operation::Put { key: key(3 * at), value: Bytes::new(), life }
+            };
+            let puts: Vec<_> = positions.iter().map(&mut record_at).collect();
+            assert_eq!(abort_reason(transact(&mut node, &puts)), None);
+        }
+        if random.below(2) == 0 {
+            node.outcome(Origin::NONE, put("log/offset", "no record"));
+        }
+        let (start, end) = (key(random.below(800)), Some(key(600 + random.below(400))));
+        let deletes = [Command::DeleteRange { start, end }, Command::SessionClose { session }];
+        for delete in deletes.into_iter().filter(|_| random.below(3) > 0) {
+            apply_in_steps(&mut node, delete, |_| {});
+        }
+        for last in (0..3 * ephemeral + 5).filter(|_| random.below(4) == 0) {
+            let key = key(last + 1);
+            let next = node.state.scan(&key, None).next().map(|(next, _)| next.to_vec());
+            let is_refused = next.is_some_and(|next| record_position(b"log/", &next).is_some());
+            before_hidden += u32::from(!is_refused && node.state.unpurged() > 0);
+            refused += u32::from(is_refused);
+            let outcome = append(&mut node, last, Origin::NONE, &[record("a")]);
+            assert_eq!(
+                abort_reason(outcome),
+                is_refused.then_some(AbortReason::KeyExists),
+                "{seed}"
+            );
+            assert!(is_refused || node.value_of(&key).is_some_and(|value| value == "a"), "{seed}");
+        }
+    }
+    assert!(refused > 500 && before_hidden > 500, "{refused}, {before_hidden}");
 }
 
 /// Regression: a sequential put took the revision as its number, and so landed behind the readers.
