@@ -83,12 +83,15 @@ impl<'a> Authorizer<'a> {
     /// marks that they exist, so it is protected before that, too.
     #[inline]
     fn protected_keys_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
+        if self.level < TREE_LEVEL {
+            return None;
+        }
         let table = self.store.access_control();
         let is_tree = |target: Target<'_>| {
             if table.has_tree() {
                 target.reaches_tree()
             } else {
-                target == Target::Key(znode::keys::ROOT)
+                matches!(target, Target::Key(key) if key == znode::keys::ROOT)
             }
         };
         let is_log = |target: Target<'_>| {
@@ -96,14 +99,11 @@ impl<'a> Authorizer<'a> {
             let is_protected = if table.has_logs() || decoded.operations().is_log_write() {
                 target.reaches_logs()
             } else {
-                target == Target::Key(LOG_KEYS)
+                matches!(target, Target::Key(key) if key == LOG_KEYS)
             };
             is_protected && self.level >= LOG_LEVEL
         };
-        let (command, is_read) = (decoded.command, |it: &Permission<'_>| it.verb != Verb::Write);
-        if self.level < TREE_LEVEL {
-            return None;
-        }
+        let (command, is_read) = (&decoded.command, |it: &Permission<'_>| it.verb != Verb::Write);
         command.first_denial(|it| is_read(it) || !is_tree(it.target) && !is_log(it.target))?;
         let tree = command.first_denial(|it| is_read(it) || !is_tree(it.target));
         Some(tree.map_or(Denial::Logs, |_| Denial::Tree))
@@ -138,7 +138,7 @@ impl<'a> Authorizer<'a> {
     /// if the sender is the administrator, the leader itself or an admitted anonymous ZooKeeper
     /// client.
     fn applicable_access_control(&self, decoded: &DecodedCommand<'_>) -> Option<&AccessControl> {
-        let DecodedCommand { user, command, .. } = *decoded;
+        let (user, command) = (decoded.user, &decoded.command);
         let access_control = self.store.access_control();
         let is_exempt =
             self.level == FIRST_LEVEL || !access_control.is_enforced() || user == ADMINISTRATOR;

@@ -118,6 +118,7 @@ struct Superseded {
 }
 
 impl Superseded {
+    #[inline]
     fn add(&mut self, key: &CompactKey, item: &Item) {
         if let Some(location) = item.location() {
             let bytes = item.footprint(key.len());
@@ -364,7 +365,8 @@ impl History {
     }
 
     /// Updates the tombstones and the totals for a change, and returns the change.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a call copies the change twice")]
+    #[inline(always)]
     fn register(&mut self, key: CompactKey, before: Option<Item>, after: Item) -> Change {
         let before = match before {
             Some(item) => {

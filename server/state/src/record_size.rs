@@ -27,6 +27,7 @@ pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
 
 /// Returns an upper bound on the size of a change in a checkpoint, including the records that may
 /// precede it. The bound does not depend on where the values are stored.
+#[inline]
 pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     const PREFIXES_BYTES: usize = 3 * PREFIX_BYTES + REVISION_META_BYTES_MAX;
     let key = change.key.len();

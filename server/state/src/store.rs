@@ -231,7 +231,9 @@ impl Store {
     /// logs holds.
     fn invalidate_if_reserved(&mut self, key: &[u8]) {
         let has_logs = || self.access_control.table.get().is_some_and(|table| table.has_logs());
-        if key >= LOG_KEYS && (key >= RESERVED_KEYS || key == LOG_KEYS || !has_logs()) {
+        // The first byte rules out nearly all keys, without a call of `memcmp`.
+        let is_high = key.first() == LOG_KEYS.first() && key >= LOG_KEYS;
+        if is_high && (key >= RESERVED_KEYS || key == LOG_KEYS || !has_logs()) {
             let changes = self.access_control.changes + 1;
             self.access_control = AccessControlCache { table: OnceLock::new(), changes };
         }

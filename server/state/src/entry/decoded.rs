@@ -151,7 +151,8 @@ pub(crate) fn peek_command(encoded: &[u8]) -> Option<DecodedCommand<'_>> {
 }
 
 /// Decodes and validates the next command.
-#[inline]
+#[expect(clippy::inline_always, reason = "a call returns the result through memory")]
+#[inline(always)]
 pub(super) fn check_command<'a>(
     reader: &mut Cursor<'a>,
     position: u32,

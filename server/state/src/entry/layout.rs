@@ -90,16 +90,20 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     // Reserve space for the user ID and credential, so that `set_principal` can append them without
     // reallocating and copying the value.
     out.reserve(bytes + PRINCIPAL_BYTES);
-    out.put_u32_le(length_u32(bytes));
-    out.put_u8(parts.kind);
-    out.put_u8(parts.variant);
-    out.put_u16_le(u16::try_from(parts.key.len()).expect("a validated key is at most 4 KiB"));
-    out.put_u32_le(length_u32(parts.value.len()));
-    out.put_u32_le(engine::crc(parts.value));
-    out.put_u64_le(origin.session);
-    out.put_u64_le(origin.sequence);
-    out.put_u64_le(origin.lowest_unanswered);
-    out.put_u64_le(parts.argument);
+    // An array needs no capacity check for each field.
+    let mut header = [0; COMMAND_HEADER_BYTES];
+    let mut fields = header.as_mut_slice();
+    fields.put_u32_le(length_u32(bytes));
+    fields.put_u8(parts.kind);
+    fields.put_u8(parts.variant);
+    fields.put_u16_le(u16::try_from(parts.key.len()).expect("a validated key is at most 4 KiB"));
+    fields.put_u32_le(length_u32(parts.value.len()));
+    fields.put_u32_le(engine::crc(parts.value));
+    fields.put_u64_le(origin.session);
+    fields.put_u64_le(origin.sequence);
+    fields.put_u64_le(origin.lowest_unanswered);
+    fields.put_u64_le(parts.argument);
+    out.put_slice(&header);
     out.put_slice(parts.key);
     out.put_slice(parts.value);
     out.put_slice(parts.appendix);
@@ -185,6 +189,8 @@ const NO_PARTS: Parts<'static> =
 impl<'a> Parts<'a> {
     /// Splits a command into raw fields. `number` is scratch space for an integer that is encoded
     /// in the value field.
+    #[expect(clippy::inline_always, reason = "a call returns the result through memory")]
+    #[inline(always)]
     pub(super) fn of(command: &CommandRef<'a>, number: &'a mut [u8; 16]) -> Parts<'a> {
         match *command {
             CommandRef::Put { key, value } => Parts { kind: PUT, key, value, ..NO_PARTS },
@@ -342,7 +348,8 @@ impl<'a> Parts<'a> {
     }
 
     /// Builds the command from its raw fields. Returns `None` for an unknown kind or variant.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a call returns the result through memory")]
+    #[inline(always)]
     pub(super) fn to_command(&self) -> Option<CommandRef<'a>> {
         let Parts { argument, key, value, appendix, .. } = *self;
         let command = match (self.kind, self.variant) {
@@ -427,6 +434,8 @@ impl<'a> Parts<'a> {
 
     /// Returns true if re-encoding `command` reproduces these raw fields. That proves that all
     /// unused fields are empty.
+    #[expect(clippy::inline_always, reason = "the caller has just branched on the kind")]
+    #[inline(always)]
     pub(super) fn is_canonical(&self, command: &CommandRef<'a>) -> bool {
         let mut number = [0; 16];
         let again = Parts::of(command, &mut number);
@@ -454,22 +463,24 @@ pub(super) struct RawCommand<'a> {
 
 /// Reads the raw fields of the next command. Returns `None` if its lengths are inconsistent or its
 /// padding is not zero.
-#[inline]
+#[expect(clippy::inline_always, reason = "a call returns the result through memory")]
+#[inline(always)]
 pub(super) fn decode_parts<'a>(reader: &mut Cursor<'a>) -> Option<RawCommand<'a>> {
     let mut command = *reader;
-    let bytes = command.u32()? as usize;
-    let kind = command.u8()?;
+    let mut header = Cursor::new(command.take(COMMAND_HEADER_BYTES)?);
+    let bytes = header.u32()? as usize;
+    let kind = header.u8()?;
     let (kind, has_principal) = (kind & !HAS_PRINCIPAL, kind & HAS_PRINCIPAL != 0);
-    let variant = command.u8()?;
-    let key_bytes = usize::from(command.u16()?);
-    let value_bytes = command.u32()? as usize;
-    let value_checksum = command.u32()?;
+    let variant = header.u8()?;
+    let key_bytes = usize::from(header.u16()?);
+    let value_bytes = header.u32()? as usize;
+    let value_checksum = header.u32()?;
     let origin = Origin {
-        session: command.u64()?,
-        sequence: command.u64()?,
-        lowest_unanswered: command.u64()?,
+        session: header.u64()?,
+        sequence: header.u64()?,
+        lowest_unanswered: header.u64()?,
     };
-    let argument = command.u64()?;
+    let argument = header.u64()?;
     let has_appendix =
         matches!(kind, TRANSACTION | IMPORT | TREE) || is_value_compared(kind, variant);
     let appendix_bytes = if has_appendix { usize::try_from(argument).ok()? } else { 0 };
@@ -477,13 +488,13 @@ pub(super) fn decode_parts<'a>(reader: &mut Cursor<'a>) -> Option<RawCommand<'a>
     let value = command.take(value_bytes)?;
     let appendix = command.take(appendix_bytes)?;
     let parts = Parts { kind, variant, argument, key, value, appendix };
-    let padding = parts.encoded_bytes() - COMMAND_HEADER_BYTES - key_bytes - value_bytes;
+    let encoded_bytes = parts.encoded_bytes();
+    let padding = encoded_bytes - COMMAND_HEADER_BYTES - key_bytes - value_bytes;
     let padding = command.take(padding - appendix_bytes)?;
     let (user, credential) =
         if has_principal { read_principal(&mut command)? } else { (0, Credential::NONE) };
     let principal_bytes = if has_principal { PRINCIPAL_BYTES } else { 0 };
-    let sound =
-        parts.encoded_bytes() + principal_bytes == bytes && padding.iter().all(|&byte| byte == 0);
+    let sound = encoded_bytes + principal_bytes == bytes && padding.iter().all(|&byte| byte == 0);
     *reader = command;
     sound.then_some(RawCommand { parts, origin, user, credential, value_checksum })
 }

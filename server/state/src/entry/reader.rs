@@ -8,8 +8,6 @@ use super::layout::{
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::command::CommandRef;
-use crate::keys::DeleteSet;
-use crate::lease::{LeaseCommand, Leases};
 use crate::level::FIRST_LEVEL;
 use crate::rbac::{Permission, RESERVED_KEYS, Target, Verb};
 use engine::bytes_reader::{Cursor, length_u32};
@@ -165,63 +163,24 @@ impl<'a> EntryReader<'a> {
             .any(|it| may_write_reserved(&it.command) || may_revoke(&it.command, &is_token))
     }
 
-    /// Iterates over the sets of keys that an entry deletes by range delete, TTL expiry or session
-    /// end. Deletes inside transactions are skipped. `time_ms` is the cluster time before the
-    /// entry. The entry does not need to be validated: iteration stops at malformed bytes.
-    pub(crate) fn delete_set(
+    /// Iterates over the commands that may delete many keys. The entry does not need to be
+    /// validated: iteration stops at malformed bytes.
+    pub(crate) fn deleting(
         payload: &'a [u8],
-        time_ms: u64,
-        leases: &'a Leases,
-    ) -> impl Iterator<Item = DeleteSet<'a>> + use<'a> {
-        let removes = |kind, _| {
+    ) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
+        EntryReader::select(payload, |kind, _| {
             matches!(
                 kind,
                 DELETE_RANGE
+                    | TRANSACTION
                     | EXPIRE
+                    | EXPIRE_BATCH
                     | SESSION_CLOSE
                     | SESSION_EXPIRE
                     | LEASE_REVOKE
                     | LEASE_EXPIRE
             )
-        };
-        let now_ms = time_ms.max(time_of(payload));
-        EntryReader::select(payload, removes).filter_map(move |decoded| {
-            if decoded.command == CommandRef::Expire {
-                return Some(DeleteSet::Expired(now_ms));
-            }
-            if let CommandRef::DeleteRange { start, end } = decoded.command {
-                return Some(DeleteSet::Range(start, end));
-            }
-            if let CommandRef::Lease(LeaseCommand::Revoke { id }) = decoded.command {
-                return leases.session_of(id).map(DeleteSet::Session);
-            }
-            let (CommandRef::SessionClose { session }
-            | CommandRef::SessionExpire { session, .. }
-            | CommandRef::Lease(LeaseCommand::Expire { session, .. })) = decoded.command
-            else {
-                return None;
-            };
-            Some(DeleteSet::Session(session))
         })
-    }
-
-    /// Iterates over the key limits of the entry's expiry batches. The entry does not need to be
-    /// validated: iteration stops at malformed bytes.
-    pub(crate) fn expiry_batches(payload: &'a [u8]) -> impl Iterator<Item = u64> + use<'a> {
-        EntryReader::select(payload, |kind, _| kind == EXPIRE_BATCH).filter_map(|decoded| {
-            let CommandRef::ExpireBatch { keys_max } = decoded.command else { return None };
-            Some(keys_max)
-        })
-    }
-
-    /// Iterates over the key ranges that the entry's transactions may delete without a limit. The
-    /// entry does not need to be validated: iteration stops at malformed bytes.
-    pub(crate) fn unlimited_deletes(
-        payload: &'a [u8],
-    ) -> impl Iterator<Item = DeleteSet<'a>> + use<'a> {
-        let transactions = EntryReader::select(payload, |kind, _| kind == TRANSACTION);
-        let ranges = transactions.flat_map(|decoded| decoded.operations().unlimited_deletes());
-        ranges.map(|(start, end)| DeleteSet::Range(start, end))
     }
 
     /// Decodes only the commands whose kind and variant `is_wanted` accepts, and skips the others.

@@ -65,6 +65,7 @@ impl SlotBytes {
 }
 
 impl Totals {
+    #[inline]
     pub(super) fn add(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
         self.hash = self.hash.wrapping_add(item.hash(hash));
         self.encoded_bytes += record_size::item_bytes(key.len(), item);

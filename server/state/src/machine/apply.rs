@@ -21,6 +21,7 @@ use crate::compare::{ComparedValue, Ranges};
 use crate::entry::{CommandWork, DecodedCommand, EntryError, EntryReader, time_of};
 use crate::item::LoadedValues;
 use crate::keys::DeleteSet;
+use crate::lease::LeaseCommand;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
 use crate::lock::ReleaseSet;
 use crate::outcome::{Applied, Outcome};
@@ -77,22 +78,30 @@ impl State {
     /// transactions, only the deletes without a key limit are counted. Also returns true if an
     /// import would wait for the purge of an earlier delete.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
-        let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
-            .chain(EntryReader::unlimited_deletes(payload));
-        let locks = |set| match set {
-            DeleteSet::Session(session) => self.release_cost(session, budget.keys_max()),
-            DeleteSet::Range(..) | DeleteSet::Expired(_) => 0,
+        let now_ms = self.time_ms.max(time_of(payload));
+        let cost = |set| {
+            let locks = match set {
+                DeleteSet::Session(session) => self.release_cost(session, budget.keys_max()),
+                DeleteSet::Range(..) | DeleteSet::Expired(_) => 0,
+            };
+            self.store.keys.count_delete_set(set) + locks
         };
-        let keys: u64 =
-            delete_set.map(|set| self.store.keys.count_delete_set(set) + locks(set)).sum();
-        let expired = match EntryReader::expiry_batches(payload).fold(0, u64::saturating_add) {
-            0 => 0,
-            keys_max => keys_max.min(self.expiring_keys(self.time_ms.max(time_of(payload)))),
-        };
+        let (mut keys, mut expired) = (0, 0_u64);
+        for decoded in EntryReader::deleting(payload) {
+            if let CommandRef::ExpireBatch { keys_max } = decoded.command {
+                expired = expired.saturating_add(keys_max);
+            }
+            let ranges = decoded.operations().unlimited_deletes();
+            keys += ranges.map(|(start, end)| cost(DeleteSet::Range(start, end))).sum::<u64>();
+            keys += self.delete_set_of(&decoded.command, now_ms).map_or(0, cost);
+        }
+        if expired > 0 {
+            keys += expired.min(self.expiring_keys(now_ms));
+        }
         let waits = |entry: EntryReader<'_>| {
             entry.commands().any(|it| matches!(it.command, CommandRef::Import { .. }))
         };
-        !budget.covers(keys + expired)
+        !budget.covers(keys)
             || !budget.covers(self.unpurged()) && EntryReader::open(payload).is_ok_and(waits)
     }
 
@@ -227,6 +236,22 @@ impl State {
             keys.push_data_of(record);
         }
         self.prefetch(requests, keys.iter())
+    }
+
+    /// Returns the keys that a range delete, an unlimited TTL expiry or a session end deletes.
+    fn delete_set_of<'a>(&self, command: &CommandRef<'a>, now_ms: u64) -> Option<DeleteSet<'a>> {
+        if let CommandRef::DeleteRange { start, end } = *command {
+            Some(DeleteSet::Range(start, end))
+        } else if let CommandRef::Lease(LeaseCommand::Revoke { id }) = *command {
+            self.sessions.leases.session_of(id).map(DeleteSet::Session)
+        } else if let CommandRef::SessionClose { session }
+        | CommandRef::SessionExpire { session, .. }
+        | CommandRef::Lease(LeaseCommand::Expire { session, .. }) = *command
+        {
+            Some(DeleteSet::Session(session))
+        } else {
+            matches!(command, CommandRef::Expire).then_some(DeleteSet::Expired(now_ms))
+        }
     }
 
     fn pays_to_prefetch(&self, requests: usize) -> bool {
