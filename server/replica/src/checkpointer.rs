@@ -4,8 +4,8 @@
 //! the state lock: a frozen image of the state at one applied index. The file is opened only once
 //! that index is durable in the local log, so a checkpoint is never ahead of the log.
 //!
-//! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`]. Members take such
-//! checkpoints in turn; see [`Rotation`].
+//! A checkpoint that is not urgent is rate-limited, also if a snapshot waits for it; see
+//! [`RateLimiter`]. Members take their regular checkpoints in turn; see [`Rotation`].
 //!
 //! The engine reserves space only for the current state. If checkpoints fail for lack of space,
 //! each attempt gives up more than the one before:
@@ -36,7 +36,14 @@ mod rotation;
 
 /// The interval is at least this multiple of the last checkpoint's size. A higher factor makes
 /// checkpoints cheaper per write, and the replay after a crash longer.
-const INTERVAL_FACTOR: u64 = 2;
+const INTERVAL_FACTOR_MIN: u64 = 2;
+
+/// Large values fill the log with few writes, so their interval grows up to this multiple.
+const INTERVAL_FACTOR_MAX: u64 = 10;
+
+/// Large values extend the interval to at most this fraction (1/N) of the disk, which must hold the
+/// log of two intervals.
+const DISK_DIVISOR: u64 = 8;
 
 /// A checkpoint is encoded before the log has grown by this fraction (1/N) of the interval. That
 /// log adds to the replay after a crash.
@@ -98,9 +105,15 @@ pub(crate) struct Conditions {
 #[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub(crate) struct Checkpointer {
     interval_bytes: u64,
+    /// The most space that the data directory can take.
+    disk_bytes: u64,
+    /// The size of the current keys and values at the last step.
+    current_bytes: u64,
     rotation: Rotation,
     phase: Phase,
     is_requested: bool,
+    /// Whether a snapshot waits for the next checkpoint.
+    is_awaited: bool,
     /// Whether a checkpoint is needed to free disk space.
     needs_space: bool,
     /// Whether the next checkpoint is the last one before shutdown.
@@ -124,15 +137,18 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// Creates a checkpointer that takes a checkpoint after every `interval_bytes` of log. If twice
-    /// the size of the last checkpoint is larger, that is the interval.
+    /// Creates a checkpointer that takes a checkpoint after every `interval_bytes` of log, or less
+    /// often for a large state.
     pub(crate) fn new(interval_bytes: u64) -> Checkpointer {
         let (phase, retry_at) = (Phase::Idle, Micros(0));
         Checkpointer {
             interval_bytes,
+            disk_bytes: u64::MAX,
+            current_bytes: 0,
             rotation: Rotation::default(),
             phase,
             is_requested: false,
+            is_awaited: false,
             needs_space: false,
             is_last_requested: false,
             limiter: None,
@@ -145,9 +161,19 @@ impl Checkpointer {
         }
     }
 
-    /// Requests a checkpoint soon, regardless of the interval.
+    /// Limits the interval for a data directory that can take at most `disk_bytes`.
+    pub(crate) fn with_disk_bytes(self, disk_bytes: u64) -> Checkpointer {
+        Checkpointer { disk_bytes, ..self }
+    }
+
+    /// Requests an urgent checkpoint, regardless of the interval.
     pub(crate) fn request(&mut self) {
         self.is_requested = true;
+    }
+
+    /// Requests a rate-limited checkpoint, regardless of the interval, unless one is running.
+    pub(crate) fn request_paced(&mut self) {
+        self.is_awaited |= self.is_idle();
     }
 
     /// Lifts the rate limit of the running checkpoint, or requests a checkpoint if none is running.
@@ -201,7 +227,7 @@ impl Checkpointer {
 
     /// Whether the next checkpoint should start as soon as the state allows it.
     pub(crate) fn is_pressing<D: Disk>(&self, engine: &Engine<D>) -> bool {
-        self.is_urgent() || self.is_overdue(engine)
+        self.is_urgent() || self.is_awaited || self.is_overdue(engine)
     }
 
     fn is_overdue<D: Disk>(&self, engine: &Engine<D>) -> bool {
@@ -235,9 +261,14 @@ impl Checkpointer {
         }
     }
 
-    /// Returns the bytes of log between two regular checkpoints of this node.
+    /// Returns the bytes of log between two regular checkpoints of this node. With half of the
+    /// current data as the interval, a crash replays about one write for every two keys.
     fn period_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
-        self.interval_bytes.max(last_body_bytes(engine).saturating_mul(INTERVAL_FACTOR))
+        let body_bytes = last_body_bytes(engine);
+        (self.current_bytes / 2)
+            .min(self.disk_bytes / DISK_DIVISOR)
+            .clamp(body_bytes * INTERVAL_FACTOR_MIN, body_bytes * INTERVAL_FACTOR_MAX)
+            .max(self.interval_bytes)
     }
 
     /// Whether a checkpoint is due by log size, on request, or to free space.
@@ -246,7 +277,7 @@ impl Checkpointer {
             return false;
         }
         let is_long = engine.log_bytes_since_checkpoint() >= self.due_bytes(engine);
-        (self.is_requested || self.needs_space || is_long) && matches!(self.phase, Phase::Idle)
+        (self.is_requested || self.is_awaited || self.needs_space || is_long) && self.is_idle()
     }
 
     /// Starts a checkpoint by opening a frozen view of the state. `meta` is the state's log
@@ -282,6 +313,7 @@ impl Checkpointer {
             (!self.is_urgent()).then(|| RateLimiter::new(bytes, cx.now, log_bytes, share_bytes));
         self.rotation.began(self.is_urgent());
         self.is_requested = false;
+        self.is_awaited = false;
         self.needs_space = false;
         self.is_last_requested = false;
         let at = Position { index: meta.last.index.0, term: meta.last.term.0 };
@@ -400,14 +432,15 @@ impl Checkpointer {
         self.phase = Phase::Idle;
     }
 
-    /// Starts a checkpoint if one is due, and advances the running checkpoint by one step. Called
-    /// once per event-loop turn.
+    /// Starts a checkpoint if one is due, and advances the running checkpoint by one step. Must be
+    /// called at least once per Raft tick, and whenever [`Checkpointer::is_busy`].
     pub(crate) fn step(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         conditions: Conditions,
         counters: &mut Counters,
     ) -> Streamed {
+        self.current_bytes = cx.state.read().current_bytes();
         if self.should_start(cx, conditions) {
             let last = conditions.applied;
             let membership = cx.raft.membership_at(last.index).cloned();
@@ -511,13 +544,14 @@ mod tests {
     /// Regression: a follower that reconnected during the checkpoint for its snapshot caused a
     /// second, unthrottled checkpoint.
     #[test]
-    fn expediting_a_running_checkpoint_requests_no_other() {
+    fn checkpoint_for_a_snapshot_is_rate_limited_and_requests_no_other() {
         let ((mut node, ready), mut checkpointer) =
             (with_applied_entry(), Checkpointer::new(1 << 30));
-        checkpointer.expedite();
+        checkpointer.request_paced();
         let streamed = checkpointer.step(&mut node.cx(), ready, &mut Counters::default());
         assert!(streamed == Streamed::Valid && !checkpointer.is_idle());
-        checkpointer.expedite();
+        checkpointer.request_paced();
+        assert!(!checkpointer.may_encode(&node.engine, node.now)(1));
         checkpointer.done();
         assert!(!checkpointer.should_start(&node.cx(), ready));
     }

@@ -14,8 +14,10 @@ use crate::tuning::Tuning;
 pub struct ReplicaOptions {
     /// The Raft core's limits and timing.
     pub raft: raft::Config,
-    /// Log bytes between two checkpoints.
+    /// The fewest log bytes between two regular checkpoints.
     pub checkpoint_interval_bytes: u64,
+    /// The most space that the data directory can take.
+    pub disk_bytes: u64,
     /// History retention limits. With `None`, the leader keeps all history while there is disk
     /// space.
     pub history: Option<HistoryLimits>,

@@ -139,7 +139,7 @@ impl SnapshotTransfer {
                 let order = Order { send: id, peer, link, index_min, since: cx.now };
                 if !self.offer(cx, order) {
                     // If the running checkpoint is too old, its completion requests another.
-                    checkpointer.expedite();
+                    checkpointer.request_paced();
                 }
             }
             SnapshotOrder::StopSending { id } => {
@@ -177,7 +177,7 @@ impl SnapshotTransfer {
     ) {
         self.drop_outdated_reuse(cx.engine);
         if self.offer_waiting(cx) {
-            checkpointer.request();
+            checkpointer.request_paced();
         }
     }
 
@@ -194,9 +194,9 @@ impl SnapshotTransfer {
         self.choice.tick(cx, applied, is_replaying || self.senders.is_overdue(cx));
         self.expire_partial(cx, applied);
         self.senders.tick(cx.engine, cx.now);
-        if self.offer_waiting(cx) && checkpointer.is_idle() {
-            // The requested checkpoint has failed.
-            checkpointer.request();
+        if self.offer_waiting(cx) {
+            // The requested checkpoint may have failed.
+            checkpointer.request_paced();
         }
         if !self.is_receiving() && cx.is_running() {
             if let Some(fetch) = self.history.tick(cx, checkpointer) {
@@ -244,7 +244,7 @@ impl SnapshotTransfer {
         figures
     }
 
-    /// Advances the outgoing streams and the incoming history. Called once per turn.
+    /// Advances the outgoing streams and the incoming history.
     pub(crate) fn advance_streams(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -33,6 +33,8 @@ pub struct Settings {
     pub engine: Options,
     /// Log bytes between two checkpoints.
     pub checkpoint_interval_bytes: u64,
+    /// The disk size that the replica assumes.
+    pub disk_bytes: u64,
     /// The size limit of an entry, or `None` for the engine's limit.
     pub entry_bytes_max: Option<u32>,
     /// The history retention limits.
@@ -64,6 +66,7 @@ impl Default for Settings {
         Settings {
             engine,
             checkpoint_interval_bytes: 1 << 20,
+            disk_bytes: u64::MAX,
             entry_bytes_max: None,
             history: HistoryLimits::default(),
             memory: MemoryLimits::NONE,
@@ -118,6 +121,7 @@ impl<O: Outbox> Node<O> {
             history: Some(settings.history),
             raft: raft::Config { entry_bytes_max, ..raft::Config::new(NodeId(id)) },
             checkpoint_interval_bytes: settings.checkpoint_interval_bytes,
+            disk_bytes: settings.disk_bytes,
             advertise: client_address(NodeId(id)),
             cluster_id: charter.founding.cluster_id(),
             seed: id,

@@ -1,11 +1,14 @@
 //! Checkpoint contents, timing and speed, under load and at shutdown.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use engine::format::checkpoint_path;
-use protocol::MemberChange;
+use protocol::{Lifetime, MemberChange, Operation};
 use raft::RoleKind;
 use replica::{Answer, Input, MembersRequest};
-use state::{Command, Origin, Outcome};
+use state::fuzzing::generator::Random;
+use state::{Command, Origin, Outcome, SUPPORTED_LEVEL, encode_appends};
 use tokio::sync::oneshot;
 
 use crate::cluster::Cluster;
@@ -65,6 +68,95 @@ fn time_until(cluster: &mut Cluster, mut is_so: impl FnMut(&mut Cluster) -> bool
 fn stop(cluster: &mut Cluster, id: u64) -> u64 {
     cluster.push(id, Input::Stop);
     time_until(cluster, |cluster| cluster.node(id).is_stopped())
+}
+
+/// The number of keys from which [`costs_of`] counts.
+const LOADED_KEYS: u64 = 20_000;
+
+/// What the checkpoints of one node cost under a steady load.
+#[derive(Debug)]
+struct Costs {
+    /// The keys that they encode per 100 writes.
+    encoded_keys: u64,
+    /// The most writes that a crash would replay, per 100 keys.
+    replayed_writes: u64,
+    /// The log between the last two checkpoints.
+    interval_bytes: u64,
+}
+
+/// Measures three checkpoint intervals of the commands that `write` returns for 0, 1, 2 and so on.
+/// The configured interval is too short to matter.
+fn costs_of(disk_bytes: u64, mut write: impl FnMut(u64) -> Command) -> Costs {
+    let mut cluster = Cluster::stopped([1]);
+    let settings = &mut cluster.settings;
+    (settings.checkpoint_interval_bytes, settings.disk_bytes) = (256 << 10, disk_bytes);
+    // As in a large store, the history is a negligible part of a checkpoint.
+    settings.tuning.run_changes = 256;
+    cluster.start_all();
+    cluster.await_state(1, |state| state.level() == SUPPORTED_LEVEL);
+    // The writes and the keys up to each applied index, and up to each measured checkpoint.
+    let (mut applied, mut checkpoints) = (BTreeMap::new(), Vec::new());
+    let (mut writes, mut replayed_writes, mut interval_bytes) = (0, 0, 0);
+    while checkpoints.len() < 4 {
+        let propose = |number| cluster.propose(1, Origin::NONE, &write(number));
+        for request in (writes..writes + 200).map(propose).collect::<Vec<_>>() {
+            cluster.answer(1, request);
+        }
+        writes += 200;
+        let (index, keys) = cluster.read(1, |state| (state.applied_index(), state.keys() as u64));
+        applied.insert(index, (writes, keys));
+        let newest = newest_checkpoint(&mut cluster, 1).unwrap_or(0);
+        let (_, &saved) = applied.range(newest..).next().expect("a checkpoint is applied");
+        if saved.0 >= LOADED_KEYS {
+            checkpoints.push(saved);
+            checkpoints.dedup();
+            replayed_writes = replayed_writes.max(100 * (writes - saved.0) / keys);
+            let engine = cluster.node(1).engine();
+            let &[newest, older, ..] = engine.checkpoints() else { panic!("too few checkpoints") };
+            interval_bytes =
+                engine.log_bytes_after(older.at.index) - engine.log_bytes_after(newest.at.index);
+        }
+    }
+    let encoded: u64 = checkpoints[1..].iter().map(|(_, keys)| keys).sum();
+    let encoded_keys = 100 * encoded / (checkpoints[3].0 - checkpoints[0].0);
+    Costs { encoded_keys, replayed_writes, interval_bytes }
+}
+
+/// Returns a load that writes each key once, and then overwrites random keys.
+fn random_puts() -> impl FnMut(u64) -> Command {
+    let mut random = Random::new(1);
+    move |number| {
+        let key = if number < LOADED_KEYS { number } else { random.below(LOADED_KEYS) };
+        Command::Put { key: format!("bench/{key:018}").into(), value: value(&mut random) }
+    }
+}
+
+/// Returns 256 bytes with a random checksum.
+fn value(random: &mut Random) -> Bytes {
+    random.draw().to_le_bytes().repeat(32).into()
+}
+
+#[test]
+fn put_of_a_large_value_encodes_few_keys_and_keeps_the_replay_short() {
+    let costs = costs_of(u64::MAX, random_puts());
+    assert!(costs.encoded_keys <= 250 && costs.replayed_writes <= 65, "{costs:?}");
+}
+
+#[test]
+fn append_of_a_large_value_encodes_few_keys() {
+    let mut random = Random::new(1);
+    let costs = costs_of(u64::MAX, |_| {
+        let record = Operation::put_sequential(Lifetime::Endless, "orders/", value(&mut random));
+        Command::Transaction { operations: encode_appends(&[record]) }
+    });
+    assert!(costs.encoded_keys <= 450, "{costs:?}");
+}
+
+#[test]
+fn large_values_extend_the_interval_to_an_eighth_of_the_disk() {
+    let costs = costs_of(16 << 20, random_puts());
+    // A checkpoint starts between two batches of writes.
+    assert!(costs.interval_bytes.abs_diff(2 << 20) < 200 << 10, "{costs:?}");
 }
 
 #[test]

@@ -218,9 +218,9 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "checkpoint-interval-bytes",
         value_name: "BYTES",
-        help: "Amount of log written between checkpoints. If twice the size of the last checkpoint \
-               is larger, that is the interval [default: 256MiB, or 1/8 of --space-max if that is \
-               smaller, and at least --slot-bytes]",
+        help: "Minimum amount of log written between checkpoints. A large store waits for two to \
+               ten times the size of its last checkpoint [default: 256MiB, or 1/8 of --space-max \
+               if that is smaller, and at least --slot-bytes]",
         set: |draft, text| {
             size(text, 1 << 20..=1 << 40).map(|bytes| draft.checkpoint_interval_bytes = Some(bytes))
         },
