@@ -19,8 +19,7 @@ use crate::read::Query;
 use crate::write::Plan;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Starts `request` and returns `true`, if it is about quotas or clients. Such a request is never
-    /// shed, because the operator needs it to end an overload.
+    /// Starts `request` and returns `true`, if it is about quotas or clients.
     pub(super) fn start_admin(&mut self, pending: PendingRequest, request: &BulkRequest) -> bool {
         let started = if let BulkRequest::SetQuota(quota) = request {
             self.change_quota(pending, &quota.scope, Some(quota))
@@ -30,7 +29,7 @@ impl<S: ReplySink> Dispatcher<S> {
             self.list_clients(pending, limit)
         } else if let BulkRequest::Quotas = request {
             let plan = Plan::Read(Query::Quotas, Consistency::Linearizable);
-            self.admit(false).map(|()| self.execute(pending, IfNotLeader::Relay, plan))
+            self.admit().map(|()| self.execute(pending, IfNotLeader::Relay, plan))
         } else {
             return false;
         };
@@ -67,7 +66,7 @@ impl<S: ReplySink> Dispatcher<S> {
         scope: &QuotaScope,
         quota: Option<&Quota>,
     ) -> Result<(), Error> {
-        self.admit(false)?;
+        self.admit()?;
         self.authorizer.check_admin()?;
         if let Some(problem) = quota_scope_problem(scope).or_else(|| self.quota_problem(quota?)) {
             return Err(Error::not_done(ErrorCode::BadRequest, problem));
@@ -104,7 +103,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn list_clients(&mut self, pending: PendingRequest, limit: u32) -> Result<(), Error> {
-        self.admit(false)?;
+        self.admit()?;
         let limit = if limit == 0 { HEAVIEST_CLIENTS_MAX } else { limit.min(HEAVIEST_CLIENTS_MAX) };
         let clients = self.client_loads(limit as usize)?;
         self.reply_value(pending, OpResult::Bulk(BulkResponse::Clients(clients)));

@@ -1,10 +1,9 @@
 //! The limits of a process, and the periodic rules that production runs around its replica: request
-//! holding, admission control and the review of client memory.
+//! holding and the review of client memory.
 
 use raft::Micros;
 use replica::{MemoryLimits, Outbox, Replica};
 use service::Service;
-use service::admission::Admission;
 use service::budget::{Budget, REVIEW_INTERVAL};
 use service::inbox::{Batching, Kinds};
 
@@ -25,7 +24,6 @@ pub(super) struct Sizes {
 #[derive(Debug, Default)]
 pub(super) struct Controls {
     batching: Batching,
-    admission: Admission,
     review_at: Micros,
 }
 
@@ -58,9 +56,6 @@ impl Controls {
             // The few clients of a run rarely reach the threshold of production.
             controls.batching = Batching::new(variant % 4);
         }
-        if plan.has_overload {
-            controls.admission = Admission::new(16);
-        }
         controls
     }
 
@@ -73,13 +68,12 @@ impl Controls {
         replica: &Replica<Power, impl Outbox>,
         service: &Service,
     ) -> bool {
-        let (budget, counters) = service.load();
+        let budget = service.budget();
         self.batching.update(now, taken, Kinds::in_flight(replica), budget.requests());
         service.inbox().hold(self.batching.held());
         if now >= self.review_at {
             self.review_at =
                 Micros(now.0 + u64::try_from(REVIEW_INTERVAL.as_micros()).unwrap_or(0));
-            self.admission.tick(now, budget, counters);
             budget.review();
         }
         self.batching.held() != Kinds::default()
