@@ -3,7 +3,7 @@
 
 use crate::disk::Disk;
 use crate::tree::{DeferredDrop, Hint, Tree};
-use crate::{Engine, Latencies, Location, Reader, SpaceLevel, ValueBatch};
+use crate::{Engine, Latencies, Location, Reader, SpaceLevel, StoredValue, ValueBatch};
 
 pub use crate::disk::open::durability_warning as medium_warning;
 pub use crate::tree::DeferredDrop as Remains;
@@ -11,6 +11,20 @@ pub use crate::{
     CachePolicy as Reading, Corruption as Rot, InspectLock as LookLock, SpaceLevel as Room,
     ValueRequest as Wanted,
 };
+
+/// The argument of [`Engine::pack_cache`], which no longer calls it.
+pub trait CacheIndex {
+    fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>));
+
+    fn usage(&self, value: &StoredValue<'_>, at: Location) -> ValueUsage;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueUsage {
+    Live,
+    Recent,
+    Dead,
+}
 
 #[doc(hidden)]
 impl<V> DeferredDrop<V> {
@@ -51,6 +65,12 @@ impl<D: Disk> Engine<D> {
     pub fn cleans(&mut self, now_us: u64) -> bool {
         self.is_cleaning_due(now_us)
     }
+
+    pub fn is_packing_due(&self, _now_us: u64) -> bool {
+        false
+    }
+
+    pub fn pack_cache(&mut self, _now_us: u64, _index: &dyn CacheIndex) {}
 
     pub fn place(&self, index: u64) -> Option<Location> {
         self.location(index)

@@ -115,9 +115,8 @@ pub use types::{
 };
 pub use values::batch::{StoredValue, ValueBatch, value_footprint, values_in};
 pub use values::cleaner::ValueIndex;
-pub use values::packing::{CacheIndex, ValueUsage};
 pub use values::read::{CachePolicy, Reader};
 pub use wal::Wal;
 
 #[doc(hidden)]
-pub use compat::{LookLock, Reading, Room, Rot, Wanted};
+pub use compat::{CacheIndex, LookLock, Reading, Room, Rot, ValueUsage, Wanted};

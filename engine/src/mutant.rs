@@ -175,7 +175,7 @@ mutants! {
     ResetSegmentIsLast,
     /// Each frame of a sequential read takes a disk read of its own.
     ReadPerFrame,
-    /// The segment cache keeps padding and dead values.
+    /// A scan does not cache the values that it reads from segments that are mostly padding.
     NeverPacked,
     /// Recent log writes are never evicted from the in-memory cache.
     TailKept,

@@ -4,8 +4,6 @@
 pub(crate) mod batch;
 mod cache;
 pub(crate) mod cleaner;
-mod packed;
-pub(crate) mod packing;
 pub(crate) mod read;
 pub(crate) mod segment_cache;
 pub(crate) mod warming;

@@ -31,21 +31,6 @@ pub(super) fn map(bytes: usize) -> Option<MmapMut> {
     map_for(bytes, kernel_page_bytes())
 }
 
-/// Returns the memory that a mapping of `capacity` takes once its first `bytes` are written.
-pub(crate) fn resident_bytes(bytes: usize, capacity: usize) -> usize {
-    resident_bytes_for(bytes, capacity, kernel_page_bytes())
-}
-
-fn resident_bytes_for(bytes: usize, capacity: usize, huge_page_bytes: usize) -> usize {
-    let huge = bytes.next_multiple_of(huge_page_bytes);
-    if huge_page_bytes <= HUGE_PAGE_BYTES && huge <= capacity {
-        return huge;
-    }
-    // A huge page replaces one page table, which is a base page of 8-byte entries.
-    let base_page_bytes = (8 * huge_page_bytes).isqrt();
-    bytes.next_multiple_of(base_page_bytes)
-}
-
 fn map_for(bytes: usize, huge_page_bytes: usize) -> Option<MmapMut> {
     let map = MmapMut::map_anon(bytes).ok()?;
     // Huge pages avoid most page faults and TLB misses, but the kernel may not have them.
@@ -71,16 +56,6 @@ mod tests {
         let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let mut lines = smaps.lines().skip_while(|line| contains(line) != Some(true));
         lines.find(|line| line.starts_with("VmFlags:")).unwrap().to_owned()
-    }
-
-    /// Regression test: memory was counted in pages of 4 KiB and 2 MiB on every kernel.
-    #[test]
-    fn resident_bytes_follow_the_page_size() {
-        let resident = |capacity| {
-            [2 << 20, 32 << 20, 512 << 20].map(|page| resident_bytes_for(1, capacity, page))
-        };
-        assert_eq!(resident(1 << 20), [4 << 10, 16 << 10, 64 << 10]);
-        assert_eq!(resident(1 << 30), [2 << 20, 16 << 10, 64 << 10]);
     }
 
     /// Regression test: huge pages were requested whatever their size.

@@ -17,7 +17,6 @@ use crate::types::{ValueRequest, ValueSlots, ValuesOwner};
 use crate::values::batch::ValueBatch;
 use crate::values::cleaner::ValueIndex;
 use crate::values::cleaner::schedule::CleanContext;
-use crate::values::packing::CacheIndex;
 use crate::values::read::{CachePolicy, Reader};
 use crate::values::writer::PlacedValues;
 
@@ -38,21 +37,10 @@ impl<D: Disk> Engine<D> {
         let live_total = (0..self.slots.end()).map(live_bytes).sum();
         self.reader.resize_value_cache(bytes_max, live_total);
         let left = bytes_max.saturating_sub(self.reader.cached_bytes());
-        let payload_bytes = self.log.counters().payload_bytes;
-        let planned = self.warming.plan(&self.slots, payload_bytes, left, live_total, live_bytes);
-        // Scans get what no segment needs, and at most half, so that new segments still find room.
-        let unplanned = left.saturating_sub(planned + bytes_max / 8);
-        self.reader.allow_scans(unplanned.min(left.saturating_sub(bytes_max / 2)));
-    }
-
-    /// Whether [`Engine::pack_cache`] has work to do.
-    pub fn is_packing_due(&self, now_us: u64) -> bool {
-        self.warming.is_packing_due(now_us)
-    }
-
-    /// Runs one bounded step of reducing a cached segment to the values that `index` still uses.
-    pub fn pack_cache(&mut self, now_us: u64, index: &dyn CacheIndex) {
-        self.warming.pack(now_us, index);
+        self.warming.plan(&self.slots, left, live_total, live_bytes);
+        // Scans may displace padding and dead values, but get at most half, so that new segments
+        // still find room.
+        self.reader.allow_scans(left.saturating_sub(live_total.max(bytes_max / 2)));
     }
 
     /// Returns a job for another thread, if the log is about to write into memory of the segment

@@ -182,7 +182,9 @@ impl ValueCache {
     pub(crate) fn put_scanned(&self, wanted: &ValueRequest, value: &[u8], salt: u64) {
         let bytes = (wanted.bytes() + OVERHEAD_BYTES) as u64;
         let spend = |left: u64| left.checked_sub(bytes);
-        if self.scan_bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
+        if self.scan_bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+            && !mutant::is(Mutant::NeverPacked)
+        {
             self.put(wanted, value, salt);
         }
     }

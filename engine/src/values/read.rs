@@ -104,8 +104,8 @@ impl Reader {
         take: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
         let length = key.len() + value_bytes as usize;
-        if let Some(parts) = self.segments().get(location, length)
-            && let Some(value) = verified_value(parts, key, value_bytes, checksum)
+        if let Some(bytes) = self.segments().get(location, length)
+            && let Some(value) = verified_value(bytes, key, value_bytes, checksum)
         {
             return Some(take(value));
         }
@@ -117,7 +117,7 @@ impl Reader {
             Found::InCache(bytes) => bytes,
             Found::Nothing => return None,
         };
-        verified_value([&bytes[..0], bytes], key, value_bytes, checksum).map(take)
+        verified_value(bytes, key, value_bytes, checksum).map(take)
     }
 
     /// Whether the value is in memory.
@@ -132,7 +132,7 @@ impl Reader {
         let (segments, mut tail) = (self.segments(), None);
         let mut others = SmallVec::<[Location; 16]>::new();
         for &(location, bytes) in wanted {
-            let found = match segments.find(location, bytes) {
+            let found = match segments.get(location, bytes) {
                 None => {
                     tail.get_or_insert_with(|| self.shared.tail.read()).bytes_at(location, bytes)
                 }
@@ -149,7 +149,7 @@ impl Reader {
 
     /// Copies the `bytes` at `location` from the segment cache, without verifying them.
     pub(crate) fn copy_from_segment(&self, location: Location, bytes: usize) -> Option<Bytes> {
-        self.segments().get(location, bytes).map(|parts| Bytes::from(parts.concat()))
+        self.segments().get(location, bytes).map(Bytes::copy_from_slice)
     }
 
     #[inline]
@@ -169,7 +169,7 @@ impl Reader {
         match policy {
             CachePolicy::Again => self.shared.cache.put(wanted, value, salt()),
             // A segment that is being loaded will soon hold the value.
-            CachePolicy::Scan if !self.shared.segments.read().has_whole(slot) => {
+            CachePolicy::Scan if !self.shared.segments.read().has(slot) => {
                 self.shared.cache.put_scanned(wanted, value, salt());
             }
             CachePolicy::Scan | CachePolicy::Once => {}
@@ -214,32 +214,23 @@ enum SegmentsRef<'a> {
 
 impl SegmentsRef<'_> {
     #[inline]
-    fn get(&self, location: Location, bytes: usize) -> Option<[&[u8]; 2]> {
+    fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
         match self {
             SegmentsRef::Snapshot(segments) => segments.get(location, bytes),
             SegmentsRef::Locked(segments) => segments.get(location, bytes),
         }
     }
-
-    #[inline]
-    fn find(&self, location: Location, bytes: usize) -> Option<&[u8]> {
-        match self {
-            SegmentsRef::Snapshot(segments) => segments.find(location, bytes),
-            SegmentsRef::Locked(segments) => segments.find(location, bytes),
-        }
-    }
 }
 
-/// Returns the value, if `prefix` and `rest` together are `key` and a value with this length and
-/// checksum.
+/// Returns the value, if `bytes` are `key` and a value with this length and checksum.
 #[inline]
 fn verified_value<'a>(
-    [prefix, rest]: [&'a [u8]; 2],
+    bytes: &'a [u8],
     key: &[u8],
     value_bytes: u32,
     checksum: u32,
 ) -> Option<&'a [u8]> {
-    let value = rest.strip_prefix(key.strip_prefix(prefix)?)?;
+    let value = bytes.strip_prefix(key)?;
     (value.len() == value_bytes as usize && crc(value) == checksum).then_some(value)
 }
 
@@ -505,16 +496,11 @@ mod tests {
     }
 
     #[test]
-    fn both_parts_of_a_cached_key_are_verified() {
+    fn cached_value_is_verified() {
         let (bytes, checksum) = (b"keyvalue", crc(b"value"));
-        for split in 0..=3 {
-            let parts = [&bytes[..split], &bytes[split..]];
-            assert_eq!(verified_value(parts, b"key", 5, checksum), Some(&b"value"[..]));
-            for key in [&b"xey"[..], b"kex", b"ke"] {
-                assert_eq!(verified_value(parts, key, 5, checksum), None);
-            }
-            assert_eq!(verified_value(parts, b"key", 4, checksum), None);
-            assert_eq!(verified_value(parts, b"key", 5, !checksum), None);
-        }
+        assert_eq!(verified_value(bytes, b"key", 5, checksum), Some(&b"value"[..]));
+        assert_eq!(verified_value(bytes, b"kex", 5, checksum), None);
+        assert_eq!(verified_value(bytes, b"key", 4, checksum), None);
+        assert_eq!(verified_value(bytes, b"key", 5, !checksum), None);
     }
 }

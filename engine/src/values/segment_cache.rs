@@ -1,10 +1,8 @@
-//! In-memory copies of segments, addressed like their log files. A copy is whole, or
-//! [packed](super::packed) to its useful values. A lookup needs no hashing.
+//! In-memory copies of segments, addressed like their log files, so that a lookup needs no search.
 //!
-//! A whole copy is a [region](crate::disk::region) of one slot's size, which returns its memory to
-//! the operating system once it is evicted and no longer read. Frames are encoded at the end of a
+//! A copy is a [region](crate::disk::region) of one slot's size. Frames are encoded at the end of a
 //! copy, and the disk writes them from there. [`Warming`](super::warming::Warming) loads a copy
-//! backward from the disk. Only adding or removing a whole copy takes the lock that readers use.
+//! backward from the disk. Only adding or removing a copy takes the lock that readers use.
 //!
 //! Invariant: a copy holds only bytes of one segment. The bytes are not verified, and a snapshot of
 //! the table may outlive the segment, so a reader verifies every value.
@@ -18,7 +16,6 @@ use parking_lot::RwLock;
 use crate::disk::huge_pages::HUGE_PAGE_BYTES;
 use crate::disk::region::{Prefault, Region, RegionWriter};
 use crate::types::Location;
-use crate::values::packed::Packed;
 
 /// A growing copy is prefaulted at least this far beyond its end, once it has this size. That is
 /// tens of milliseconds of a busy log.
@@ -27,7 +24,7 @@ const PREFAULT_BYTES: usize = 4 << 20;
 /// The engine's side of the cache.
 #[derive(Debug)]
 pub(super) struct SegmentCache {
-    /// The whole copies, indexed by log file number. Only `published` has the packed ones.
+    /// The copies, indexed by log file number.
     copies: Vec<Option<SegmentCopy>>,
     published: SharedSegments,
 }
@@ -38,14 +35,7 @@ pub(crate) type SharedSegments = Arc<RwLock<Segments>>;
 /// The table of copies, indexed by log file number. A clone is a snapshot of the table, whose
 /// copies continue to grow.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Segments(Arc<Vec<Option<SharedCopy>>>);
-
-/// The readers' side of one copy.
-#[derive(Clone, Debug)]
-pub(super) enum SharedCopy {
-    Whole(Arc<Region>),
-    Packed(Arc<Packed>),
-}
+pub(crate) struct Segments(Arc<Vec<Option<Arc<Region>>>>);
 
 #[derive(Debug)]
 struct SegmentCopy {
@@ -91,16 +81,6 @@ impl SegmentCache {
         self.replace(slot, None).map(SegmentCopy::into_spare)
     }
 
-    /// Replaces the copy of log file `slot` in one step, so that no reader misses it.
-    pub(super) fn set_packed(&mut self, slot: u32, packed: Packed) -> Option<SpareMemory> {
-        self.publish(slot, Some(SharedCopy::Packed(Arc::new(packed))));
-        self.copies[slot as usize].take().map(SegmentCopy::into_spare)
-    }
-
-    pub(super) fn copy(&self, slot: u32) -> Option<SharedCopy> {
-        self.published.read().0.get(slot as usize)?.clone()
-    }
-
     /// Lets `fill` write the `bytes` at `offset` of log file `slot`, if they adjoin the cached part
     /// of the file; see [`RegionWriter::extend`].
     pub(super) fn extend(
@@ -128,69 +108,45 @@ impl SegmentCache {
         Some(copy.memory.prefault(start..end))
     }
 
-    /// Returns the cached offsets of log file `slot`, or `None` if the file has no whole copy.
+    /// Returns the cached offsets of log file `slot`, or `None` if the file has no copy.
     pub(super) fn filled(&self, slot: u32) -> Option<Range<u64>> {
         let filled = self.copies.get(slot as usize)?.as_ref()?.filled();
         Some(filled.start as u64..filled.end as u64)
     }
 
-    /// The bytes of the whole copies.
+    /// The bytes of the copies.
     pub(super) fn filled_bytes(&self) -> u64 {
         self.copies.iter().flatten().map(|copy| copy.filled().len() as u64).sum()
     }
 
-    /// The memory of the whole copies.
+    /// The memory of the copies.
     pub(super) fn resident_bytes(&self) -> u64 {
         self.copies.iter().flatten().map(|copy| copy.resident_bytes() as u64).sum()
     }
 
     /// Returns the previous copy, so that it is unmapped without blocking readers.
     fn replace(&mut self, slot: u32, copy: Option<SegmentCopy>) -> Option<SegmentCopy> {
-        self.publish(
-            slot,
-            copy.as_ref().map(|it| SharedCopy::Whole(Arc::clone(it.memory.region()))),
-        );
-        std::mem::replace(&mut self.copies[slot as usize], copy)
-    }
-
-    fn publish(&mut self, slot: u32, copy: Option<SharedCopy>) {
         let slot = slot as usize;
         self.copies.resize_with(self.copies.len().max(slot + 1), || None);
         let mut published = self.published.write();
-        let copies = Arc::make_mut(&mut published.0);
-        copies.resize(self.copies.len(), None);
-        let previous = std::mem::replace(&mut copies[slot], copy);
-        // Unmap a packed copy only after the lock is released.
-        drop(published);
-        drop(previous);
+        let regions = Arc::make_mut(&mut published.0);
+        regions.resize(self.copies.len(), None);
+        regions[slot] = copy.as_ref().map(|it| Arc::clone(it.memory.region()));
+        std::mem::replace(&mut self.copies[slot], copy)
     }
 }
 
 impl Segments {
-    /// Returns the `bytes` at `location`, if all of them are cached. They come in two parts, of
-    /// which the first is a prefix of the key that a packed copy stores apart, and may be empty.
+    /// Returns the `bytes` at `location`, if all of them are cached.
     #[inline]
-    pub(crate) fn get(&self, location: Location, bytes: usize) -> Option<[&[u8]; 2]> {
+    pub(crate) fn get(&self, location: Location, bytes: usize) -> Option<&[u8]> {
         let offset = usize::try_from(location.offset()).ok()?;
-        match self.0.get(location.slot() as usize)?.as_ref()? {
-            SharedCopy::Whole(region) => region.get(offset, bytes).map(|all| [&all[..0], all]),
-            SharedCopy::Packed(packed) => packed.get(offset, bytes),
-        }
+        self.0.get(location.slot() as usize)?.as_ref()?.get(offset, bytes)
     }
 
-    /// Returns the memory that [`Segments::get`] would read, without reading it.
-    #[inline]
-    pub(crate) fn find(&self, location: Location, bytes: usize) -> Option<&[u8]> {
-        let offset = usize::try_from(location.offset()).ok()?;
-        match self.0.get(location.slot() as usize)?.as_ref()? {
-            SharedCopy::Whole(region) => region.get(offset, bytes),
-            SharedCopy::Packed(packed) => packed.find(offset),
-        }
-    }
-
-    /// Whether log file `slot` has a whole copy, which may still be loading.
-    pub(super) fn has_whole(&self, slot: u32) -> bool {
-        matches!(self.0.get(slot as usize), Some(Some(SharedCopy::Whole(_))))
+    /// Whether log file `slot` has a copy, which may still be loading.
+    pub(super) fn has(&self, slot: u32) -> bool {
+        matches!(self.0.get(slot as usize), Some(Some(_)))
     }
 }
 
@@ -234,7 +190,7 @@ mod tests {
     }
 
     fn byte_at(segments: &Segments, offset: u64) -> Option<u8> {
-        segments.get(Location::new(3, offset), 1).map(|[_, rest]| rest[0])
+        segments.get(Location::new(3, offset), 1).map(|bytes| bytes[0])
     }
 
     #[test]

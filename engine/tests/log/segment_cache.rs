@@ -1,15 +1,11 @@
 //! Tests the segment cache: which values are served from memory, and how much memory that takes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
 use bytes::Bytes;
 use engine::disk::simulated::{OpKind, SimFaults};
 use engine::fuzzing::{World, small_options};
-use engine::{
-    CacheIndex, CachePolicy, Event, Location, Options, StoredValue, ValueBatch, ValueRequest,
-    ValueUsage, crc, value_footprint,
-};
+use engine::{CachePolicy, Event, Options, ValueBatch, ValueRequest, crc};
 
 use crate::values::all_wanted;
 
@@ -172,6 +168,35 @@ fn nearly_dead_segment_leaves_although_the_cache_has_room() {
     assert_eq!(cached_count(&mut world, &live), live.len() - 1);
 }
 
+/// Writes about eight segments, of which only the newest `live_count` values are live. Returns the
+/// size of the cache at each step of the last two segments.
+fn overwrite(bytes_max: u64, live_count: usize) -> Vec<u64> {
+    let (mut world, mut sizes) = (opened(0), Vec::new());
+    for _ in 0..80 {
+        world.append_entries(1, 10, 10_000);
+        world.settle();
+        sizes.push(segment_bytes(&mut world));
+        let values = all_wanted(&mut world);
+        let live = &values[values.len().saturating_sub(live_count)..];
+        // Slow writers reuse memory too: several plans pass between two writes.
+        (0..5).for_each(|_| resize(&mut world, bytes_max, live));
+        sizes.push(segment_bytes(&mut world));
+    }
+    sizes.split_off(120)
+}
+
+/// Regression: the memory of an evicted segment was unmapped before the next segment began.
+#[test]
+fn overwrites_reuse_the_memory_of_evicted_segments() {
+    let tight = 7 * SLOT_BYTES / 2;
+    for (bytes_max, live_count, slots) in [(PLENTY, 40, 2), (tight, usize::MAX, 3)] {
+        // Memory that is unmapped and mapped again would show as a dip.
+        let expected = slots * (SLOT_BYTES - 100_000)..=slots * SLOT_BYTES;
+        let sizes = overwrite(bytes_max, live_count);
+        assert!(sizes.iter().all(|bytes| expected.contains(bytes)), "{sizes:?}");
+    }
+}
+
 #[test]
 fn history_takes_no_memory() {
     let (mut world, mut batch) = (opened(0), ValueBatch::default());
@@ -221,67 +246,15 @@ fn segment_is_not_loaded_into_the_space_of_the_open_segment() {
     assert_eq!(cached_count(&mut world, live), 0);
 }
 
-/// A state with `live` values, and `recent` ones that were superseded.
-struct Index {
-    key_bytes: usize,
-    live: BTreeSet<Location>,
-    recent: BTreeSet<Location>,
-    live_bytes: BTreeMap<u32, u64>,
-}
-
-impl Index {
-    fn new(live: &[(ValueRequest, Bytes)], recent: &[(ValueRequest, Bytes)]) -> Index {
-        let mut live_bytes = BTreeMap::new();
-        for (wanted, value) in live {
-            let bytes = value_footprint(wanted.key.len(), value.len()) as u64;
-            *live_bytes.entry(wanted.location.slot()).or_default() += bytes;
-        }
-        let [live_at, recent] =
-            [live, recent].map(|it| it.iter().map(|it| it.0.location).collect());
-        Index { key_bytes: live[0].0.key.len(), live: live_at, recent, live_bytes }
-    }
-
-    /// Maintains the caches as the replica does in `plans` tenths of a second. Returns the number
-    /// of packing steps.
-    fn maintain(&self, world: &mut World, bytes_max: u64, plans: usize) -> usize {
-        let _deadline = kit::wait::Deadline::start();
-        let live_bytes = |slot| self.live_bytes.get(&slot).copied().unwrap_or(0);
-        let mut steps = 0;
-        for _ in 0..plans {
-            world.engine().resize_caches(bytes_max, &live_bytes);
-            (0..20).for_each(|_| world.turn().unwrap());
-            while world.engine().is_packing_due(u64::MAX) {
-                world.engine().pack_cache(0, self);
-                steps += 1;
-            }
-        }
-        steps
-    }
-}
-
-impl CacheIndex for Index {
-    fn values_of<'a>(&self, _: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
-        let (key, value) = payload.split_at(self.key_bytes);
-        show(StoredValue { start: 0, key, value, checksum: crc(value) });
-    }
-
-    fn usage(&self, _: &StoredValue<'_>, at: Location) -> ValueUsage {
-        match (self.live.contains(&at), self.recent.contains(&at)) {
-            (true, _) => ValueUsage::Live,
-            (false, true) => ValueUsage::Recent,
-            (false, false) => ValueUsage::Dead,
-        }
-    }
-}
-
-/// Writes 1,000 values of 256 bytes, each in its own frame, and maintains the caches meanwhile.
-fn slowly_written() -> (World, Values) {
+/// Writes 1,000 values of `bytes`, each in its own frame, and maintains the caches meanwhile.
+fn slowly_written(bytes: usize) -> (World, Values) {
     let mut world = opened(0);
     for number in 1..=1_000 {
-        world.append_entries(1, 1, 256);
+        world.append_entries(1, 1, bytes);
         world.settle();
         if number % 100 == 0 {
-            Index::new(&all_wanted(&mut world), &[]).maintain(&mut world, PLENTY, 2);
+            let values = all_wanted(&mut world);
+            resize(&mut world, PLENTY, &values);
         }
     }
     let values = all_wanted(&mut world);
@@ -300,29 +273,25 @@ fn scan(world: &mut World, values: &[(ValueRequest, Bytes)]) -> u64 {
 /// Regression: the cache held mostly padding, so each list read most values from disk.
 #[test]
 fn slowly_written_values_are_listed_from_memory_also_after_a_restart() {
-    let (mut world, values) = slowly_written();
-    let index = Index::new(&values, &[]);
-    index.maintain(&mut world, PLENTY, 25);
-    assert_eq!(scan(&mut world, &values), 0);
-    let live: u64 = index.live_bytes.values().sum();
-    let (status, open) = (world.engine().status(), SLOT_BYTES);
-    assert!(status.segment_cache_bytes <= 2 * open + 2 * live, "{}", status.segment_cache_bytes);
-    assert_eq!(status.cached_bytes, 0);
-
-    world.open_and_check("restart");
-    index.maintain(&mut world, PLENTY, 25);
-    scan(&mut world, &values);
-    assert_eq!(scan(&mut world, &values), 0);
+    let (mut world, values) = slowly_written(256);
+    for _ in 0..2 {
+        resize(&mut world, PLENTY, &values);
+        assert!(scan(&mut world, &values) > 500);
+        resize(&mut world, PLENTY, &values);
+        assert_eq!(scan(&mut world, &values), 0);
+        assert!(segment_bytes(&mut world) <= 3 * SLOT_BYTES);
+        assert!(world.engine().status().cached_bytes <= 2 * 1_000 * 256);
+        world.open_and_check("restart");
+    }
 }
 
 #[test]
 fn scan_is_cached_only_in_free_memory() {
-    let (mut world, values) = slowly_written();
-    let index = Index::new(&values, &[]);
-    index.maintain(&mut world, 0, 25);
+    let (mut world, values) = slowly_written(256);
+    resize(&mut world, 0, &values);
     assert_eq!(world.engine().status().segment_cache_bytes, 0);
-    for (bytes_max, missed) in [(0, 1_000..=1_000), (200_000, 600..=900), (900_000, 0..=0)] {
-        index.maintain(&mut world, bytes_max, 1);
+    for (bytes_max, missed) in [(200_000, 1_000..=1_000), (500_000, 300..=400), (900_000, 0..=0)] {
+        resize(&mut world, bytes_max, &values);
         scan(&mut world, &values);
         let from_disk = scan(&mut world, &values);
         assert!(missed.contains(&from_disk), "{from_disk} with {bytes_max} bytes");
@@ -330,51 +299,13 @@ fn scan_is_cached_only_in_free_memory() {
     }
 }
 
-/// Like [`written`], once the burst of its writes no longer delays packing.
-fn written_and_quiet() -> (World, Values) {
-    let (mut world, values) = written();
-    assert_eq!(Index::new(&values, &[]).maintain(&mut world, PLENTY, 10), 0);
-    (world, values)
-}
-
 #[test]
-fn packing_keeps_live_values_and_a_bounded_share_of_superseded_ones() {
-    let (mut world, values) = written_and_quiet();
-    let first: Values = values.into_iter().filter(|it| it.0.location.slot() == 0).collect();
-    let (dead, live, recent) = (&first[..10], &first[10..60], &first[60..]);
-    let steps = Index::new(live, recent).maintain(&mut world, PLENTY, 5);
-    assert!(steps >= 2, "a step is bounded");
-    let counts = [dead, live, recent].map(|values| cached_count(&mut world, values));
-    assert_eq!(counts, [0, 50, 6]);
-
-    // Most live values are superseded. They stay for a while, and are gone once the store is idle.
-    let (live, recent) = live.split_at(3);
-    let index = Index::new(live, recent);
-    let counts = [50, 60, 110].map(|plans| {
-        index.maintain(&mut world, PLENTY, plans);
-        [live, recent].map(|values| cached_count(&mut world, values))
+fn scans_displace_padding_when_the_budget_is_full() {
+    let (mut world, values) = slowly_written(1_000);
+    let from_disk = [(); 5].map(|()| {
+        resize(&mut world, 4 * SLOT_BYTES, &values);
+        assert!(segment_bytes(&mut world) + world.engine().status().cached_bytes <= 4 * SLOT_BYTES);
+        scan(&mut world, &values)
     });
-    assert_eq!(counts, [[3, 47], [3, 6], [3, 0]]);
-    assert_eq!(index.maintain(&mut world, PLENTY, 110), 0);
-}
-
-#[test]
-fn busy_log_spends_nothing_on_packing() {
-    let (mut world, values) = written_and_quiet();
-    let index = Index::new(&values.into_iter().step_by(2).collect::<Values>(), &[]);
-    for _ in 0..3 {
-        world.append_entries(1, 60, 10_000);
-        world.settle();
-        assert_eq!(index.maintain(&mut world, PLENTY, 1), 0);
-    }
-    assert!(index.maintain(&mut world, PLENTY, 1) > 0);
-}
-
-#[test]
-fn segment_that_gains_live_values_after_packing_is_loaded_again() {
-    let (mut world, values) = written_and_quiet();
-    Index::new(&values[..50], &[]).maintain(&mut world, PLENTY, 5);
-    assert_eq!(cached_count(&mut world, &values[..80]), 50);
-    Index::new(&values[..80], &[]).maintain(&mut world, PLENTY, 10);
-    assert_eq!(cached_count(&mut world, &values[..80]), 80);
+    assert!(from_disk[0] > 0 && from_disk[4] == 0, "{from_disk:?}");
 }

@@ -1,19 +1,14 @@
-//! Adapts the state to the engine's garbage collector and segment cache.
+//! Runs the engine's garbage collector on the state, and prefaults the segment cache.
 
 use engine::disk::Disk;
 use engine::tree::Hint;
-use engine::{CacheIndex, Location, StoredValue, ValueIndex, ValueUsage};
+use engine::{Location, StoredValue, ValueIndex};
 use raft::Kind;
-use state::{EntryReader, INLINE_BYTES_MAX, NewItem, State, ValueRef};
+use state::{EntryReader, INLINE_BYTES_MAX, NewItem, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::log_store::kind_of;
-
-/// The cache keeps a value that was superseded within this many revisions, if it is one of the
-/// newest [`RECENT_VERSIONS`] of its key.
-const RECENT_REVISIONS: u64 = 1 << 16;
-const RECENT_VERSIONS: usize = 4;
 
 /// Lets [`engine::Engine::clean`] find and relocate the live values of a state.
 #[expect(missing_debug_implementations, reason = "a state is too large to print")]
@@ -33,7 +28,17 @@ impl ValueIndex for Cleanable<'_> {
     }
 
     fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
-        values_of(kind, payload, show);
+        if kind_of(kind) != Some(Kind::Normal) {
+            return;
+        }
+        // An entry that does not decode is never applied, so it has no live values.
+        let Ok(entry) = EntryReader::open(payload) else { return };
+        for item in entry.commands().flat_map(|decoded| decoded.new_items()) {
+            let NewItem { key, value, value_checksum: checksum, key_offset: start } = item;
+            if value.len() > INLINE_BYTES_MAX {
+                show(StoredValue { start, key, value, checksum });
+            }
+        }
     }
 
     fn is_live(&self, key: &[u8], at: Location, checksum: u32) -> bool {
@@ -54,53 +59,10 @@ impl ValueIndex for Cleanable<'_> {
     }
 }
 
-/// Lets [`engine::Engine::pack_cache`] find the values of a state that are worth caching.
-struct Cacheable<'a>(&'a State);
-
-impl CacheIndex for Cacheable<'_> {
-    fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
-        values_of(kind, payload, show);
-    }
-
-    fn usage(&self, value: &StoredValue<'_>, at: Location) -> ValueUsage {
-        if self.0.is_stored_at(value.key, at, value.checksum) {
-            return ValueUsage::Live;
-        }
-        let since = self.0.revision().saturating_sub(RECENT_REVISIONS);
-        // Each version was superseded at the revision of the one listed before it.
-        for (revision, item) in self.0.versions(value.key, 0).take(RECENT_VERSIONS) {
-            if item.is_some_and(|item| item.value == ValueRef::At(at)) {
-                return ValueUsage::Recent;
-            }
-            if revision <= since {
-                break;
-            }
-        }
-        ValueUsage::Dead
-    }
-}
-
-fn values_of<'a>(kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
-    if kind_of(kind) != Some(Kind::Normal) {
-        return;
-    }
-    // An entry that does not decode is never applied, so it has no live values.
-    let Ok(entry) = EntryReader::open(payload) else { return };
-    for item in entry.commands().flat_map(|decoded| decoded.new_items()) {
-        let NewItem { key, value, value_checksum: checksum, key_offset: start } = item;
-        if value.len() > INLINE_BYTES_MAX {
-            show(StoredValue { start, key, value, checksum });
-        }
-    }
-}
-
-/// Runs a step of the garbage collector and of packing the segment cache, if they have work.
+/// Runs a step of the garbage collector, if it has work.
 pub(crate) fn collect_garbage(cx: &mut Context<'_, impl Disk, impl Outbox>) {
     if cx.engine.is_cleaning_due(cx.now.0) {
         cx.engine.clean(&mut Cleanable(&mut cx.state.write()));
-    }
-    if cx.engine.is_packing_due(cx.now.0) {
-        cx.engine.pack_cache(cx.now.0, &Cacheable(&cx.state.read()));
     }
 }
 
