@@ -2,7 +2,7 @@
 //! advances it.
 //!
 //! In each iteration the caller appends any number of writes, calls `turn`, handles the events and
-//! calls `wait`.
+//! calls `wait`. A caller with many iterations calls `turn_foreground` in most of them.
 //!
 //! Invariants:
 //! - Only `wait` and the methods documented as blocking wait for the device.
@@ -36,7 +36,7 @@ use crate::scrub::{self, Scrub};
 use crate::segment::slots::{Purpose, SlotTable};
 use crate::segment::writer::BuiltFrame;
 use crate::space_level::SpaceGauge;
-use crate::types::{Append, CheckpointOrigin, Location, Meta, Position};
+use crate::types::{Append, CheckpointOrigin, Location, Meta, Position, SpaceLevel};
 use crate::values::cleaner::schedule::Cleaning;
 use crate::values::read::Reader;
 use crate::values::warming::Warming;
@@ -140,8 +140,7 @@ impl<D: Disk> Engine<D> {
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let mut warming =
-            Warming::new(reader.shared_segments(), meta.log_id, log.options(), log.open_segment());
+        let mut warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
         for (slot, copy) in copies {
             warming.adopt(slot, copy);
         }
@@ -231,10 +230,33 @@ impl<D: Disk> Engine<D> {
     ///
     /// Errors: fatal. Every later call returns the same error.
     pub fn turn(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), EngineError> {
+        self.run_turn(now_us, events, true)
+    }
+
+    /// Like [`Engine::turn`], but advances the background jobs only if a completion, a deadline or
+    /// the log's need for space makes one due.
+    ///
+    /// Requires: since the last turn, the caller has only appended entries and requested reads. It
+    /// also calls [`Engine::turn`] regularly, which notices slower changes such as released pins.
+    pub fn turn_foreground(
+        &mut self,
+        now_us: u64,
+        events: &mut Vec<Event>,
+    ) -> Result<(), EngineError> {
+        self.run_turn(now_us, events, false)
+    }
+
+    fn run_turn(
+        &mut self,
+        now_us: u64,
+        events: &mut Vec<Event>,
+        runs_jobs: bool,
+    ) -> Result<(), EngineError> {
         self.check()?;
         let before = events.len();
         events.append(&mut self.pending_events);
         self.disk.poll(&mut self.completions);
+        let runs_jobs = runs_jobs || self.has_due_job(now_us);
         if let Err(fault) = self.handle_completions(now_us, events) {
             // An I/O operation failed. Discard the events of this call, so that writes that
             // completed in the same batch are not acknowledged.
@@ -243,7 +265,7 @@ impl<D: Disk> Engine<D> {
         }
         if self.is_read_only {
             self.advance_reads(events);
-        } else if self.send(now_us, events) {
+        } else if self.send(now_us, events, runs_jobs) {
             // Submit the new log frames to the device now. The next call to `turn` handles any
             // completions that this poll returns.
             self.disk.poll(&mut self.completions);
@@ -296,17 +318,28 @@ impl<D: Disk> Engine<D> {
             return Some(0);
         }
         let has_ready_slot = self.slots.ready_for(Purpose::Entries).is_some();
-        let dues = [
-            self.log.next_due_us(has_ready_slot),
+        let dues = [self.log.next_due_us(has_ready_slot), self.cleaning.next_due_us()];
+        Some(earliest(&dues).min(self.jobs_due_us())).filter(|due_us| *due_us < u64::MAX)
+    }
+
+    /// The earliest deadline of the background jobs that a turn advances.
+    fn jobs_due_us(&self) -> u64 {
+        earliest(&[
             self.slots.next_due_us().filter(|_| self.allows_new_slots()),
             self.spare.next_due_us().filter(|_| !self.is_freeing_space()),
             self.next_return_us(),
-            self.cleaning.next_due_us(),
-            self.warming.next_due_us(),
             self.scrub.next_due_us(),
             self.retained.next_due_us(),
-        ];
-        dues.into_iter().flatten().min()
+        ])
+    }
+
+    fn has_due_job(&self, now_us: u64) -> bool {
+        let is_job = |it: &Completion| !matches!(Owner::of(it.tag), Owner::Frame(_));
+        self.completions.iter().any(is_job)
+            || self.log.has_sealed()
+            || self.slots.ready_for(Purpose::Entries).is_none()
+            || self.space_level() != SpaceLevel::Plenty
+            || self.jobs_due_us() <= now_us
     }
 
     /// Records that the entries up to `index` are committed, for [`crate::Recovered::committed`].
@@ -570,17 +603,29 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Submits pending log and value writes, and advances the background jobs. Returns whether a
-    /// write was submitted.
-    fn send(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
-        // Purge the log entries that no retained checkpoint needs. More entries can be purged after
-        // a checkpoint becomes durable or an old one loses its last reader.
-        if self.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered)) {
-            events.push(Event::LogStart { log_start: self.log.index().start() });
+    /// Submits pending log writes and reads, and advances the background jobs if `runs_jobs`.
+    /// Returns whether a write was submitted.
+    fn send(&mut self, now_us: u64, events: &mut Vec<Event>, runs_jobs: bool) -> bool {
+        if runs_jobs {
+            // Purge the log entries that no retained checkpoint needs. More entries can be purged
+            // after a checkpoint becomes durable or an old one loses its last reader.
+            if self.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered)) {
+                events.push(Event::LogStart { log_start: self.log.index().start() });
+            }
+            self.free_slots();
         }
-        self.free_slots();
-        let has_sent = self.send_frames(now_us, events) | self.send_values(now_us, events);
+        let has_sent =
+            self.send_frames(now_us, events) | (runs_jobs && self.send_values(now_us, events));
         self.advance_reads(events);
+        if runs_jobs {
+            self.advance_jobs(now_us);
+        }
+        self.cleaning.observe(now_us, self.log.consumed_bytes());
+        self.update_space_level(events);
+        has_sent
+    }
+
+    fn advance_jobs(&mut self, now_us: u64) {
         self.advance_meta_change();
         self.retained.advance(now_us, &mut self.disk);
         let (scrub, mut context) = self.scrub_with_context();
@@ -592,8 +637,6 @@ impl<D: Disk> Engine<D> {
             self.slots.zero_fill(open.end, &mut self.disk);
         }
         self.warming.advance(&mut self.slots, &mut self.disk);
-        self.update_space_level(events);
-        has_sent
     }
 
     fn advance_reads(&mut self, events: &mut Vec<Event>) {
@@ -639,4 +682,9 @@ impl<D: Disk> Engine<D> {
         let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };
         self.disk.submit(class, owner.tag(), op);
     }
+}
+
+/// Returns the earliest of the deadlines, or `u64::MAX` if there is none.
+fn earliest(dues_us: &[Option<u64>]) -> u64 {
+    dues_us.iter().fold(u64::MAX, |earliest, due_us| earliest.min(due_us.unwrap_or(u64::MAX)))
 }

@@ -325,6 +325,11 @@ impl Log {
         sealed.chain(self.retired.iter().copied()).chain(open)
     }
 
+    /// Whether [`Log::take_sealed`] would return a segment.
+    pub(crate) fn has_sealed(&self) -> bool {
+        !self.sealed.is_empty()
+    }
+
     /// Returns the segments that were closed to further writes since the last call.
     pub(crate) fn take_sealed(&mut self) -> Vec<Segment> {
         std::mem::take(&mut self.sealed)

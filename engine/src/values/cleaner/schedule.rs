@@ -83,6 +83,13 @@ impl Cleaning {
         self.needs_search = true;
     }
 
+    /// Credits the elapsed time and the new log writes to the current run, if there is one.
+    pub(crate) fn observe(&mut self, now_us: u64, written_bytes: u64) {
+        if self.cleaner.is_running() {
+            self.limiter.earn(now_us, written_bytes);
+        }
+    }
+
     /// Whether `work` can run another step immediately.
     pub(crate) fn is_busy(&self) -> bool {
         self.cleaner.next_step().is_some_and(|next| match next {
