@@ -386,7 +386,9 @@ impl Drop for Wal {
         };
         if is_in_waker {
             // A waker has dropped the task that owned the log. Closing needs the background thread.
-            drop(thread::Builder::new().spawn(close));
+            if thread::Builder::new().spawn(close).is_err() {
+                self.log.stop(Error::Closed);
+            }
         } else {
             close();
         }
