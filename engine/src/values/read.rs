@@ -330,7 +330,7 @@ pub(crate) struct Span {
 pub enum CachePolicy {
     /// Cache the values, because they may be read again.
     Again,
-    /// Cache the values only while memory is free, because they are part of a large scan.
+    /// Cache the values only within the allowance for scans, because they are part of a large scan.
     Scan,
     /// Do not cache the values, for example when sending a snapshot.
     Once,

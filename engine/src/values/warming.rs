@@ -161,7 +161,10 @@ impl Warming {
         });
         // Unlike `kept_bytes`, `planned_bytes` counts loads, and open segments at their full size.
         let (mut kept_bytes, mut planned_bytes, mut sparsest) = (0, 0, None);
-        let load_bytes_max = self.bytes_max - self.bytes_max / LOAD_SLACK_DIVISOR;
+        // After the next roll, the tail spans two segments.
+        let next_tail_bytes = self.tail_bytes.min(self.written_bytes);
+        let slack_bytes = (self.bytes_max / LOAD_SLACK_DIVISOR).max(next_tail_bytes);
+        let load_bytes_max = self.bytes_max.saturating_sub(slack_bytes);
         for it in candidates {
             if !it.is_cached {
                 if planned_bytes + it.bytes <= load_bytes_max {

@@ -185,6 +185,22 @@ fn overwrite(bytes_max: u64, live_count: usize) -> Vec<u64> {
     sizes.split_off(120)
 }
 
+/// Regression: a segment was loaded into the space that the tail needed after the next roll, and so
+/// was evicted and read again for every log file.
+#[test]
+fn segment_is_not_loaded_into_the_space_of_the_next_tail() {
+    let (mut world, values) = written_with_tail(512 << 10);
+    let live = &values[..34];
+    let is_cached = |_| {
+        world.append_entries(1, 10, 10_000);
+        world.settle();
+        resize(&mut world, PLENTY, live);
+        cached_count(&mut world, live) > 0
+    };
+    let steps: Vec<bool> = (0..30).map(is_cached).collect();
+    assert!(!steps.windows(2).any(|pair| pair == [false, true]), "{steps:?}");
+}
+
 /// Regression: the memory of an evicted segment was unmapped before the next segment began.
 #[test]
 fn overwrites_reuse_the_memory_of_evicted_segments() {
