@@ -68,7 +68,7 @@ impl Cache {
     /// Updates the count of uncommitted bytes after the commit index has advanced to `index`.
     /// Entries that are not cached are not counted.
     pub(in crate::core) fn commit(&mut self, index: LogIndex) {
-        let after = self.batches.partition_point(|cached| cached.batch.first() <= index);
+        let after = self.partition_point(|batch| batch.first() <= index);
         let Some(cached) = after.checked_sub(1).map(|at| &self.batches[at]) else { return };
         let rest = match cached.batch.last() {
             last if last <= index => 0,
@@ -99,7 +99,7 @@ impl Cache {
         taken: &mut Vec<Batch>,
     ) -> u64 {
         assert!(self.first().is_some_and(|held| held <= first));
-        let at = self.batches.partition_point(|cached| cached.batch.last() < first);
+        let at = self.partition_point(|batch| batch.first() <= first) - 1;
         let batches = self.batches.range(at..).map(|cached| &cached.batch);
         take_front(batches, first, upto, bytes_max, taken)
     }
@@ -109,6 +109,14 @@ impl Cache {
         assert!(self.batches.back().is_none_or(|newest| newest.batch.last() == last));
         let follows = |a: &Cached, b: &Cached| a.batch.last().next() == b.batch.first();
         debug_assert!(self.batches.iter().is_sorted_by(|a, b| follows(a, b)));
+    }
+
+    /// The number of leading batches that satisfy `is_before`. Usually these are all of them.
+    fn partition_point(&self, is_before: impl Fn(&Batch) -> bool) -> usize {
+        if self.batches.back().is_some_and(|newest| is_before(&newest.batch)) {
+            return self.batches.len();
+        }
+        self.batches.partition_point(|cached| is_before(&cached.batch))
     }
 
     fn total(&self) -> u64 {
