@@ -141,6 +141,17 @@ impl Leader {
         };
         let Some(spared) = self.progress.iter().find(needs_snapshot) else { return false };
         let needed = spared.match_index.max(core.log.start().index);
+        let (others, membership) = (self.working_members(core, needed), core.log.membership());
+        self.is_ready(core) && membership.elects(&others) && membership.commits(&others)
+    }
+
+    /// See [`Raft::replicates_to_quorum`](crate::Raft::replicates_to_quorum).
+    pub(crate) fn replicates_to_quorum(&self, core: &Core) -> bool {
+        core.log.membership().commits(&self.working_members(core, LogIndex(0)))
+    }
+
+    /// Returns this node, and the responsive peers that replicate its log and have `needed`.
+    fn working_members(&self, core: &Core, needed: LogIndex) -> Vec<NodeId> {
         let is_working = |it: &&Progress| {
             let status = it.status(core);
             matches!(it.state, State::Replicate(_))
@@ -148,11 +159,7 @@ impl Leader {
                 && !status.is_in_doubt
                 && it.confirmed_index() >= needed
         };
-        let mut others: Vec<NodeId> =
-            self.progress.iter().filter(is_working).map(|it| it.id).collect();
-        others.push(core.config.id);
-        let membership = core.log.membership();
-        self.is_ready(core) && membership.elects(&others) && membership.commits(&others)
+        self.progress.iter().filter(is_working).map(|it| it.id).chain([core.config.id]).collect()
     }
 
     pub(crate) fn snapshot_sent(&mut self, core: &mut Core, peer: NodeId, send: SendId, ok: bool) {

@@ -87,6 +87,11 @@ impl Raft {
         self.as_leader()?.successor_with_credit(&self.core, bytes)
     }
 
+    /// Whether this node leads, and can commit without the peers that are silent or need a snapshot.
+    pub fn replicates_to_quorum(&self) -> bool {
+        self.as_leader().is_some_and(|leader| leader.replicates_to_quorum(&self.core))
+    }
+
     /// Whether this node leads, `peer` cannot catch up without a snapshot, and the other voters are
     /// a working quorum that has everything `peer` has acknowledged. Peers that need a snapshot never
     /// count for each other, so any number of them may discard their data at once.

@@ -195,8 +195,13 @@ impl SnapshotTransfer {
         self.expire_partial(cx, applied);
         self.senders.tick(cx.engine, cx.now);
         if self.offer_waiting(cx) {
-            // The requested checkpoint may have failed.
-            checkpointer.request_paced();
+            // The requested checkpoint may have failed. Pacing protects commits, so it ends if the
+            // quorum needs a waiting peer.
+            if cx.raft.replicates_to_quorum() {
+                checkpointer.request_paced();
+            } else {
+                checkpointer.expedite();
+            }
         }
         if !self.is_receiving() && cx.is_running() {
             if let Some(fetch) = self.history.tick(cx, checkpointer) {

@@ -152,6 +152,29 @@ fn leader_without_history_hands_over() {
     assert!(held_from(&mut cluster, follower).is_some());
 }
 
+/// Regression: writes waited for a paced checkpoint, although they needed the follower's snapshot.
+#[test]
+fn checkpoint_for_a_snapshot_is_paced_unless_the_quorum_needs_the_follower() {
+    let [paced_us, needed_us] = [false, true].map(|is_needed| {
+        let (mut cluster, leader) = Cluster::led();
+        let follower = leader % 3 + 1;
+        // Long keys make a checkpoint of 4 MB, and overwrites make it cheaper than the log.
+        for number in 0..1_000 {
+            let key = Bytes::from(format!("{number:04000}"));
+            cluster.execute(leader, &Command::Put { key, value: Bytes::new() });
+        }
+        overwrite(&mut cluster, leader, 100);
+        cluster.advance(500);
+        cluster.rebuild(follower);
+        if is_needed {
+            cluster.break_link(leader, follower % 3 + 1);
+        }
+        let began_us = cluster.now_us();
+        cluster.run_until(|it| (it.snapshots_sent() > 0).then(|| it.now_us() - began_us))
+    });
+    assert!(needed_us < paced_us / 2, "{needed_us} µs, against {paced_us} µs");
+}
+
 /// Regression: a snapshot moved one chunk per round trip.
 #[test]
 fn snapshot_over_a_long_link_takes_few_round_trips() {
