@@ -4,6 +4,7 @@
 //! need. It does not parse the command line.
 
 pub mod admin;
+mod alarm;
 mod allocator;
 #[doc(hidden)]
 mod compat;

@@ -43,6 +43,7 @@ use self::resolver::Resolver;
 pub use self::traffic::PeerTraffic;
 pub(crate) use self::traffic::Traffic;
 use self::transport::Epoch;
+use crate::alarm::Alarm;
 use crate::ports::{Dialler, Ports, host_of};
 
 /// Timeout for the TCP and TLS handshakes together.
@@ -182,10 +183,8 @@ impl Links {
     /// Closes a link at the replica's request.
     pub(crate) fn disconnect(&self, peer: NodeId, link: Link) {
         self.manager.lock().retire(peer, link, self.epoch.now());
-        let queue = self.queues.to(peer);
-        queue.close(link);
-        // Wake the link's task, so that it notices the closed queue and closes the socket.
-        queue.wake();
+        // The link's task then notices the closed queue, and closes the socket.
+        self.queues.to(peer).close(link);
     }
 
     fn with<T>(&self, call: impl FnOnce(&mut LinkManager, &mut MembershipGate) -> T) -> T {
@@ -280,7 +279,7 @@ impl Links {
             transport::write_parts(stream, &mut hello).await?;
         }
         let Handshake { reply, result } = loop {
-            transport::read(stream, connection, self.epoch).await?;
+            transport::read(stream, connection, (&mut Alarm::new(), self.epoch)).await?;
             let check = |peer, addresses: &[String]| check_certificate(stream, peer, addresses);
             if let Some(done) =
                 self.with(|manager, gate| manager.handshake(gate, connection, check))

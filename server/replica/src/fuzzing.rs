@@ -56,7 +56,7 @@ fn next_record<'a>(records: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
 
 /// Decodes a frame with this kind and body, if they form a valid message.
 fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
-    let wire = encode_frame(kind, body, Vec::new()).concat();
+    let wire = encode_frame(kind, body).concat();
     let message = decode(&mut BytesMut::from(&wire[..]), BODY_BYTES_MAX).ok()??;
     assert!(encode(&message).concat() == wire, "{message:?}");
     Some(message)

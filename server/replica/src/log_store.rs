@@ -55,14 +55,20 @@ pub fn append_of(write: Write) -> Append {
             .hard_state
             .map(|state| HardState { term: state.term.0, vote: state.vote.map_or(0, |id| id.0) }),
         reset: write.reset.map(|meta| position_of(meta.last)),
-        repairs: write.repairs.iter().flat_map(entries_of).collect(),
-        entries: write.batches.iter().flat_map(entries_of).collect(),
+        repairs: entries_of(&write.repairs),
+        entries: entries_of(&write.batches),
     }
 }
 
-fn entries_of(batch: &Batch) -> impl Iterator<Item = Entry> {
-    let (term, kind) = (batch.term().0, kind_code(batch.kind()));
-    batch.entries().map(move |(index, payload)| Entry { index: index.0, term, kind, payload })
+fn entries_of(batches: &[Batch]) -> Vec<Entry> {
+    let mut entries = Vec::with_capacity(batches.iter().map(Batch::len).sum());
+    for batch in batches {
+        let (term, kind) = (batch.term().0, kind_code(batch.kind()));
+        for (index, payload) in batch.entries() {
+            entries.push(Entry { index: index.0, term, kind, payload });
+        }
+    }
+    entries
 }
 
 /// Converts entries read from the log to Raft batches.

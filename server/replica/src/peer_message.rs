@@ -26,7 +26,8 @@ pub(crate) use self::framing::decode_with_probes;
 pub(crate) use self::framing::encode_frame;
 pub use self::framing::{
     BODY_BYTES_MAX, COPIED_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE_AFTER, PEER_VERSION, Parts,
-    PeerFrameError, Versions, decode, encode, encode_probe, encode_refusal, keep_alive,
+    PeerFrameError, Versions, decode, encode, encode_into, encode_probe, encode_refusal,
+    keep_alive,
 };
 pub use self::health::Health;
 pub use self::probe::{Probe, Release};

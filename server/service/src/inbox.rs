@@ -6,11 +6,13 @@
 //! - Nothing is [held](Inbox::hold) while an input other than a command, a read or a Raft message is
 //!   queued.
 
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
 use parking_lot::Mutex;
 use replica::Input;
 use replica::peer_message::PeerMessage;
 use state::mutant::{self, Mutant};
-use tokio::sync::Notify;
 
 pub use self::batching::Batching;
 
@@ -24,7 +26,6 @@ const BATCH_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
-    filled: Notify,
 }
 
 /// A selection of the kinds of requests that the [`Inbox`] can hold.
@@ -41,6 +42,8 @@ struct Queue {
     inputs: Vec<Input>,
     totals: Totals,
     hold: Kinds,
+    /// The task that waits for an input.
+    waker: Option<Waker>,
 }
 
 /// A summary of the queued inputs.
@@ -92,22 +95,29 @@ impl Inbox {
         !self.queue.lock().is_ready()
     }
 
-    /// Waits until [`Inbox::take`] would return an input.
+    /// Waits until [`Inbox::take`] would return an input. Only one task may wait at a time.
     pub async fn filled(&self) {
-        while self.is_empty() {
-            self.filled.notified().await;
+        poll_fn(|cx| self.poll_filled(cx)).await;
+    }
+
+    /// Polls for the end of [`Inbox::filled`].
+    pub fn poll_filled(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut queue = self.queue.lock();
+        if queue.is_ready() {
+            return Poll::Ready(());
         }
+        queue.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        Poll::Pending
     }
 
     /// Changes the queue, and wakes the replica thread unless a wake-up is already pending.
     fn update(&self, change: impl FnOnce(&mut Queue)) {
         let mut queue = self.queue.lock();
-        let was_ready = queue.is_ready();
         change(&mut queue);
-        let is_ready = queue.is_ready();
+        let waker = if queue.is_ready() { queue.waker.take() } else { None };
         drop(queue);
-        if is_ready && !was_ready {
-            self.filled.notify_one();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 }
@@ -196,7 +206,7 @@ mod tests {
     use std::pin::pin;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::{Context, Wake, Waker};
+    use std::task::Wake;
 
     use protocol::IfNotLeader;
     use raft::{Link, Message, NodeId, Term};

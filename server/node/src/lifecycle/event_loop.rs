@@ -5,15 +5,14 @@
 //! covers sockets, the disk and timers.
 
 use std::future::poll_fn;
-use std::io::{self, ErrorKind::WouldBlock};
-use std::pin::Pin;
+use std::io;
 use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
+use std::task::{Poll, Waker};
 
 use engine::Engine;
 use engine::disk::open::AnyDisk;
 use engine::disk::signal::Signal;
+use parking_lot::Mutex;
 use raft::Micros;
 use replica::Replica;
 use service::budget::Budget;
@@ -24,30 +23,30 @@ use support::rate_limiter::RateLimiter;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Notify;
 use tokio::task::yield_now;
-use tokio::time::{Instant, Sleep, sleep};
 
 use super::error::NodeError;
+use crate::alarm::Alarm;
 use crate::outbox::NetworkOutbox;
 
 /// An iteration that takes at least this long is logged, because it delays heartbeats.
 const SLOW_ITERATION_US: u64 = 100_000;
 /// A busy loop polls its sockets between iterations, once it has run for this long.
 const POLL_INTERVAL_US: u64 = 200;
-/// After an input, the [`Alarm`] is set at most this far ahead. The deadlines that the input leads
-/// to, such as that of the log's NOTE frame, are usually no nearer, so the alarm only moves later.
-const ACTIVE_US: u64 = 5_000;
 
-/// Creates the runtime of the replica's thread, and a notification for the end of each of its waits.
+/// Holds the waker of the event loop, which the runtime calls at the end of its next wait.
 ///
-/// An io_uring completion interrupts the wait instead of reporting an event. Without the
-/// notification, the event loop would need a second wait to learn of the completion.
-pub(super) fn runtime() -> io::Result<(Runtime, Arc<Notify>)> {
-    let unparked = Arc::new(Notify::new());
-    let notify = Arc::clone(&unparked);
-    let mut builder = Builder::new_current_thread();
-    let runtime = builder.enable_all().on_thread_unpark(move || notify.notify_waiters()).build()?;
+/// An io_uring completion interrupts the wait instead of reporting an event. Without this call, the
+/// event loop would need a second wait to learn of the completion.
+#[derive(Clone, Default)]
+pub(super) struct Unparked(Arc<Mutex<Option<Waker>>>);
+
+/// Creates the runtime of the replica's thread.
+pub(super) fn runtime() -> io::Result<(Runtime, Unparked)> {
+    let unparked = Unparked::default();
+    let Unparked(waker) = unparked.clone();
+    let wake = move || waker.lock().take().into_iter().for_each(Waker::wake);
+    let runtime = Builder::new_current_thread().enable_all().on_thread_unpark(wake).build()?;
     Ok((runtime, unparked))
 }
 
@@ -60,16 +59,17 @@ pub(super) struct EventLoop {
 }
 
 impl EventLoop {
-    /// Runs the loop until the replica stops, and returns the result and the log.
+    /// Runs the loop until the replica stops, and returns the result and the log. The result is
+    /// boxed, because the runtime copies a task's whole output after every poll.
     pub(super) async fn drive(
         self,
         mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
-    ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
+    ) -> Box<(Result<(), NodeError>, Engine<AnyDisk>)> {
         let result = self.run(&mut replica).await;
         // Yield, so that the peer links can send their last messages before the replica is dropped.
         // Dropping a large state is slow.
         yield_now().await;
-        (result, replica.into_engine())
+        Box::new((result, replica.into_engine()))
     }
 
     async fn run(self, replica: &mut Replica<AnyDisk, NetworkOutbox>) -> Result<(), NodeError> {
@@ -80,9 +80,6 @@ impl EventLoop {
             inbox.take(&mut inputs);
             let (began, taken) = (clock.now(), Kinds::of(&inputs));
             counters.requests.begin_turn(began);
-            if !inputs.is_empty() {
-                waiter.active_until = Micros(began.0 + ACTIVE_US);
-            }
             replica.process(began, clock.wall_ms(), &mut inputs)?;
             if replica.take_has_dequeued() || taken.commands {
                 // Send a new entry before writing it, because a follower's copy takes longer.
@@ -127,28 +124,22 @@ async fn run_woken_tasks() {
 /// Spends the time between two iterations, with as few system calls as possible.
 pub(super) struct Waiter {
     completed: AsyncFd<Signal>,
-    unparked: Arc<Notify>,
+    unparked: Unparked,
     alarm: Alarm,
     clock: Clock,
-    active_until: Micros,
     /// When the loop last gave the runtime a chance to poll its sockets.
     polled_at: Micros,
 }
 
 impl Waiter {
     /// `completed` signals disk completions, and `unparked` comes from [`runtime`].
-    pub(super) fn new(
-        completed: Signal,
-        unparked: Arc<Notify>,
-        clock: Clock,
-    ) -> io::Result<Waiter> {
+    pub(super) fn new(completed: Signal, unparked: Unparked, clock: Clock) -> io::Result<Waiter> {
         #[expect(
             deprecated,
             reason = "the replacement is unsafe; `Signal` owns its descriptor, so this call is sound"
         )]
         let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
-        let (alarm, active_until, polled_at) = (Alarm::new(), Micros(0), Micros(0));
-        Ok(Waiter { completed, unparked, alarm, clock, active_until, polled_at })
+        Ok(Waiter { completed, unparked, alarm: Alarm::new(), clock, polled_at: Micros(0) })
     }
 
     /// Lets the other tasks run, and returns once the next iteration has work. `due` polls the disk,
@@ -160,21 +151,28 @@ impl Waiter {
         mut now: Micros,
     ) -> io::Result<()> {
         let mut has_slept = false;
-        while inbox.is_empty() {
-            // Clear the readiness first, because `due` collects all completions so far.
-            self.completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
-            let Some(due) = due(now).filter(|due| *due > now) else { break };
-            let due = if now < self.active_until { due.min(self.active_until) } else { due };
-            tokio::select! {
-                biased;
-                () = self.unparked.notified() => {}
-                ready = self.completed.readable() => ready?.retain_ready(),
-                () = inbox.filled() => {}
-                () = self.alarm.wait_until(due, now) => {}
+        poll_fn(|cx| {
+            if has_slept {
+                now = self.clock.now();
+                self.polled_at = now;
             }
-            now = self.clock.now();
-            (has_slept, self.polled_at) = (true, now);
-        }
+            while inbox.is_empty() {
+                // Clear the readiness first, because `due` collects all completions so far.
+                while let Poll::Ready(ready) = self.completed.poll_read_ready(cx) {
+                    ready?.clear_ready();
+                }
+                let Some(due) = due(now).filter(|due| *due > now) else { break };
+                if self.alarm.poll(cx, due, || now).is_ready() {
+                    now = self.clock.now();
+                } else if inbox.poll_filled(cx).is_pending() {
+                    *self.unparked.0.lock() = Some(cx.waker().clone());
+                    has_slept = true;
+                    return Poll::Pending;
+                }
+            }
+            Poll::Ready(io::Result::Ok(()))
+        })
+        .await?;
         if has_slept {
             return Ok(());
         }
@@ -200,50 +198,14 @@ fn warn_if_slow(began: Micros, ended: Micros, warnings: &RateLimiter) {
     }
 }
 
-/// The event loop's wake-up timer. Postponing it is nearly free, whereas moving it earlier or
-/// restarting it after it has fired costs two system calls.
-struct Alarm {
-    timer: Pin<Box<Sleep>>,
-    set_for: Option<Micros>,
-}
-
-impl Alarm {
-    fn new() -> Alarm {
-        Alarm { timer: Box::pin(sleep(Duration::ZERO)), set_for: None }
-    }
-
-    /// Completes at `due`.
-    async fn wait_until(&mut self, due: Micros, now: Micros) {
-        if self.set_for != Some(due) {
-            self.set_for = Some(due);
-            self.timer.as_mut().reset(Instant::now() + Duration::from_micros(due.0 - now.0));
-        }
-        self.timer.as_mut().await;
-        self.set_for = None;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
 
-    use tokio::time::timeout;
+    use tokio::time::sleep;
 
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn alarm_fires_at_the_time_that_was_requested_last() {
-        let (mut alarm, began) = (Alarm::new(), Instant::now());
-        for due_ms in [90, 30] {
-            timeout(Duration::ZERO, alarm.wait_until(Micros(due_ms * 1_000), Micros(0)))
-                .await
-                .unwrap_err();
-        }
-        alarm.wait_until(Micros(60_000), Micros(0)).await;
-        assert_eq!(began.elapsed().as_millis(), 60);
-        alarm.wait_until(Micros(70_000), Micros(60_000)).await;
-        assert_eq!(began.elapsed().as_millis(), 70);
-    }
 
     /// The runtime does not promise this order. Without it, entries would be sent after the submit.
     #[test]

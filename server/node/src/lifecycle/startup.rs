@@ -26,11 +26,11 @@ use service::{CertificateRule, ReplicaView, Service, ServiceOptions};
 use support::clock::Clock;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
 use super::bootstrap::{become_member, check_peers, new_gate};
 use super::error::NodeError;
-use super::event_loop::{EventLoop, Waiter};
+use super::event_loop::{EventLoop, Unparked, Waiter};
 use super::options::{
     attributes, engine_options, entry_bytes_max, identity, recovery_threads, replica_options,
 };
@@ -91,7 +91,7 @@ pub(super) struct Startup {
     /// The process's clock, which keeps running when the replica restarts.
     pub(super) clock: Clock,
     /// See [`event_loop::runtime`].
-    pub(super) unparked: Arc<Notify>,
+    pub(super) unparked: Unparked,
 }
 
 impl Startup {
@@ -234,7 +234,7 @@ impl Startup {
         let event_loop = EventLoop { inbox: self.inbox, counters, budget, waiter };
         let event_loop = tokio::spawn(event_loop.drive(Box::new(replica)));
         let (result, engine) =
-            event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            *event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         monitor.abort();
         let is_missing_files = engine.health().is_missing_files;
         directory.engine = Some(engine);

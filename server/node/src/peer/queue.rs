@@ -1,12 +1,13 @@
 //! Outgoing messages for each peer, in two priority lanes: urgent and bulk.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 use raft::{Lane, Link, Message, Micros, NodeId};
-use replica::peer_message::{Parts, PeerMessage, Probe, encode, encode_probe};
-use tokio::sync::Notify;
+use replica::peer_message::{Parts, PeerMessage, Probe, encode_into, encode_probe};
 
 use super::commit_notices::CommitNotices;
 
@@ -22,22 +23,21 @@ struct Lanes {
     urgent: VecDeque<PeerMessage>,
     bulk: VecDeque<PeerMessage>,
     notices: CommitNotices,
+    /// Whether the link's task was woken since its last wait.
+    is_woken: bool,
+    waker: Option<Waker>,
 }
 
 /// The outgoing messages for one peer. Heartbeats and election messages overtake entries.
 #[derive(Debug, Default)]
 pub struct PeerQueue {
     lanes: Mutex<Lanes>,
-    ready: Notify,
 }
 
 impl PeerQueue {
     /// Makes `link` the current link, and drops the messages of any older link.
     pub fn open(&self, link: Link) {
-        *self.lanes.lock() = Lanes { link: Some(link), ..Lanes::default() };
-        // Wake the writer task of any older link, so that it notices the replacement and exits.
-        self.ready.notify_waiters();
-        self.ready.notify_one();
+        self.lanes.lock().replace_link(Some(link));
     }
 
     /// Drops the queued messages if `link` is the current link, and returns whether it was.
@@ -45,7 +45,7 @@ impl PeerQueue {
         let mut lanes = self.lanes.lock();
         let current = lanes.link == Some(link);
         if current {
-            *lanes = Lanes::default();
+            lanes.replace_link(None);
         }
         current
     }
@@ -55,9 +55,23 @@ impl PeerQueue {
         self.lanes.lock().link.is_some()
     }
 
-    /// Waits until the queue may hold a message. Wake-ups can be spurious.
+    /// Waits until the queue may hold a message. Wake-ups can be spurious. Only one task may wait
+    /// at a time.
     pub async fn ready(&self) {
-        self.ready.notified().await;
+        let link = self.lanes.lock().link;
+        self.ready_on(link).await;
+    }
+
+    /// Like [`PeerQueue::ready`], but ends at once if `link` is not the current link.
+    pub(super) fn ready_on(&self, link: Option<Link>) -> impl Future<Output = ()> {
+        poll_fn(move |cx| {
+            let mut lanes = self.lanes.lock();
+            if lanes.link != link || std::mem::take(&mut lanes.is_woken) {
+                return Poll::Ready(());
+            }
+            lanes.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+            Poll::Pending
+        })
     }
 
     /// Takes the next message, urgent ones first. Fails if `link` is no longer the current link.
@@ -65,26 +79,32 @@ impl PeerQueue {
         self.lanes.lock().pop(link)
     }
 
-    /// Like [`PeerQueue::pop`], but encodes the message, and takes probes first.
-    pub(super) fn pop_frame(&self, link: Link) -> Result<Option<Parts>, Replaced> {
+    /// Like [`PeerQueue::pop`], but takes probes first, and appends the frame to `parts`.
+    pub(super) fn pop_frame(
+        &self,
+        link: Link,
+        scratch: &mut Vec<u8>,
+        parts: &mut Parts,
+    ) -> Result<(), Replaced> {
         let mut lanes = self.lanes.lock();
         if lanes.link == Some(link)
             && let Some(probe) = lanes.pop_probe()
         {
-            return Ok(Some(encode_probe(probe)));
+            parts.extend(encode_probe(probe));
+        } else if let Some(message) = &lanes.pop(link)? {
+            drop(lanes);
+            encode_into(message, scratch, parts);
         }
-        let message = lanes.pop(link)?;
-        drop(lanes);
-        Ok(message.as_ref().map(encode))
+        Ok(())
     }
 
     /// Returns the time until which the queue need not be drained, if it holds only a
     /// [commit notice](super::commit_notices) that may wait.
-    pub(super) fn wait_until(&self, link: Link, now: Micros) -> Option<Micros> {
+    pub(super) fn wait_until(&self, link: Link, now: impl FnOnce() -> Micros) -> Option<Micros> {
         let mut lanes = self.lanes.lock();
         let has_probe = lanes.pong.is_some() || lanes.is_unobserved != lanes.announced_unobserved;
         let is_alone = lanes.bulk.len() == 1 && lanes.urgent.is_empty() && !has_probe;
-        if lanes.link == Some(link) && is_alone { lanes.notices.wait_until(now) } else { None }
+        if lanes.link == Some(link) && is_alone { lanes.notices.wait_until(now()) } else { None }
     }
 
     /// Returns whether the only message in the queue is a new [commit notice](super::commit_notices).
@@ -98,7 +118,7 @@ impl PeerQueue {
         let mut lanes = self.lanes.lock();
         if lanes.link == Some(link) {
             lanes.notices.set_peer_has_clients(has_clients);
-            self.wake();
+            lanes.wake();
         }
     }
 
@@ -112,13 +132,13 @@ impl PeerQueue {
         let mut lanes = self.lanes.lock();
         if lanes.link == Some(link) {
             lanes.pong = Some(pong);
-            self.wake();
+            lanes.wake();
         }
     }
 
     /// Wakes the task that drains the queue.
     pub(crate) fn wake(&self) {
-        self.ready.notify_one();
+        self.lanes.lock().wake();
     }
 
     pub(crate) fn push(&self, link: Link, lane: Lane, message: PeerMessage) {
@@ -143,6 +163,20 @@ impl PeerQueue {
 }
 
 impl Lanes {
+    /// Drops all messages, and wakes the task of the old link so that it exits.
+    fn replace_link(&mut self, link: Option<Link>) {
+        self.wake();
+        *self = Lanes { link, ..Lanes::default() };
+    }
+
+    fn wake(&mut self) {
+        if !std::mem::replace(&mut self.is_woken, true)
+            && let Some(waker) = &self.waker
+        {
+            waker.wake_by_ref();
+        }
+    }
+
     fn pop_probe(&mut self) -> Option<Probe> {
         self.pong.take().or_else(|| {
             let announced = std::mem::replace(&mut self.announced_unobserved, self.is_unobserved);

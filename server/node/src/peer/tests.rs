@@ -105,7 +105,7 @@ async fn commit_notice_waits_only_while_the_follower_has_no_clients() {
                 [append(index - 1, index - 1, Some(Kind::Normal)), append(index, index, None)]
             {
                 queue.push(link, Lane::Bulk, message.clone());
-                waits = queue.wait_until(link, now).is_some();
+                waits = queue.wait_until(link, || now).is_some();
                 queue.wake();
                 assert!(
                     matches!(&inputs(&follower).await[..], [Input::Peer { message: got, .. }] if *got == message)

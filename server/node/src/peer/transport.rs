@@ -1,22 +1,27 @@
 //! Socket I/O for peer links: connecting, and the read and write loops of an established link.
 
 use std::convert::Infallible;
-use std::io;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use raft::{Link, Micros};
 use replica::link::{Connection, KeepAlive, LinkError, PingTimer, Probed};
 use replica::peer_message::{COPIED_BYTES_MAX, Parts, Probe, Release, encode_probe};
 use service::inbox::Inbox;
+use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::queue::{PeerQueue, Replaced};
 use super::traffic::{Counter, Traffic};
+use crate::alarm::Alarm;
 
 /// If a host name has several addresses, each connection attempt starts this long after the
 /// previous one. A dead address then delays the connection only briefly.
@@ -50,6 +55,27 @@ impl Epoch {
     }
 }
 
+/// Runs `work` until it completes, or returns `None` once `deadline` has passed.
+async fn until<T>(
+    deadline: Micros,
+    (alarm, epoch): (&mut Alarm, Epoch),
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut work = pin!(work);
+    poll_fn(|cx| {
+        if let Poll::Ready(output) = work.as_mut().poll(cx) {
+            return Poll::Ready(Some(output));
+        }
+        while alarm.poll(cx, deadline, || epoch.now()).is_ready() {
+            if epoch.now() >= deadline {
+                return Poll::Ready(None);
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
 /// Connects to the first of `addresses` that accepts.
 pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut attempts = JoinSet::new();
@@ -74,11 +100,10 @@ pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream>
 pub(super) async fn read(
     reader: &mut (impl AsyncRead + Unpin),
     connection: &mut Connection,
-    epoch: Epoch,
+    timer: (&mut Alarm, Epoch),
 ) -> Result<usize, LinkError> {
-    let deadline = epoch.instant(connection.deadline());
-    let read = timeout_at(deadline, reader.read_buf(connection.buffer())).await;
-    let bytes = read.map_err(|_| LinkError::Silent)??;
+    let read = until(connection.deadline(), timer, reader.read_buf(connection.buffer())).await;
+    let bytes = read.ok_or(LinkError::Silent)??;
     if bytes == 0 { Err(LinkError::Closed) } else { Ok(bytes) }
 }
 
@@ -93,7 +118,7 @@ pub(super) async fn receive(
     epoch: Epoch,
     traffic: &Traffic,
 ) -> Result<Infallible, LinkError> {
-    let mut inputs = Vec::new();
+    let (mut inputs, mut alarm) = (Vec::new(), Alarm::new());
     loop {
         let Probed { reply, round_trip_us, release, has_clients } =
             connection.receive(epoch.now(), &mut inputs)?;
@@ -111,7 +136,7 @@ pub(super) async fn receive(
             *traffic.release.lock() = release;
         }
         connection.buffer().reserve(READ_BYTES);
-        traffic.received.add(read(&mut reader, connection, epoch).await?);
+        traffic.received.add(read(&mut reader, connection, (&mut alarm, epoch)).await?);
     }
 }
 
@@ -126,25 +151,30 @@ pub(super) async fn send(
     sent: &Counter,
 ) -> Result<Infallible, LinkError> {
     let mut parts: Parts = encode_probe(Probe::Release(Release::current()));
-    let mut pings = PingTimer::default();
+    let (mut pings, mut alarm, mut scratch) = (PingTimer::default(), Alarm::new(), Vec::new());
     loop {
         if parts.is_empty()
-            && let Some(until) = queue.wait_until(link, epoch.now())
+            && let Some(due) = queue.wait_until(link, || epoch.now())
         {
-            timeout_at(epoch.instant(until), queue.ready()).await.ok();
+            until(due, (&mut alarm, epoch), queue.ready_on(Some(link))).await;
             continue;
         }
         let mut bytes = 0;
         while bytes < WRITE_BYTES_TARGET && parts.len() < WRITE_PARTS_MAX {
-            let next = queue.pop_frame(link).map_err(|Replaced| LinkError::Replaced)?;
-            let Some(frame) = next else { break };
-            for part in frame {
-                bytes += part.len();
-                parts.push(part);
+            let first = parts.len();
+            queue
+                .pop_frame(link, &mut scratch, &mut parts)
+                .map_err(|Replaced| LinkError::Replaced)?;
+            if parts.len() == first {
+                break;
             }
+            bytes += parts[first..].iter().map(Bytes::len).sum::<usize>();
         }
         if parts.is_empty() {
-            if timeout_at(epoch.instant(keep_alive.due()), queue.ready()).await.is_ok() {
+            if until(keep_alive.due(), (&mut alarm, epoch), queue.ready_on(Some(link)))
+                .await
+                .is_some()
+            {
                 continue;
             }
             let Some(frame) = keep_alive.poll(epoch.now()) else { continue };
@@ -165,52 +195,17 @@ pub(super) async fn write_parts(
     write: &mut (impl AsyncWrite + Unpin),
     parts: &mut Vec<Bytes>,
 ) -> io::Result<()> {
-    let mut chain = PartsBuf { parts: std::mem::take(parts), at: 0 };
-    while chain.has_remaining() {
-        write.write_buf(&mut chain).await?;
-    }
-    write.flush().await?;
-    chain.parts.clear();
-    *parts = chain.parts;
-    Ok(())
-}
-
-/// Presents several byte slices as one buffer, for vectored writes.
-struct PartsBuf {
-    parts: Vec<Bytes>,
-    at: usize,
-}
-
-impl Buf for PartsBuf {
-    fn remaining(&self) -> usize {
-        self.parts[self.at..].iter().map(Bytes::len).sum()
-    }
-
-    fn chunk(&self) -> &[u8] {
-        self.parts.get(self.at).map_or(&[], |part| part)
-    }
-
-    fn chunks_vectored<'a>(&'a self, into: &mut [io::IoSlice<'a>]) -> usize {
-        let parts = self.parts[self.at..].iter();
-        let pairs = into.iter_mut().zip(parts);
-        pairs.map(|(slice, part)| *slice = io::IoSlice::new(part)).count()
-    }
-
-    fn advance(&mut self, mut count: usize) {
-        while count > 0 {
-            let part = &mut self.parts[self.at];
-            let step = count.min(part.len());
-            part.advance(step);
-            count -= step;
-            self.skip_empty();
+    {
+        let slices = parts.iter().map(|part| IoSlice::new(part));
+        let mut slices: SmallVec<[IoSlice<'_>; 8]> = slices.collect();
+        let mut unwritten = &mut slices[..];
+        while !unwritten.is_empty() {
+            match write.write_vectored(unwritten).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                bytes => IoSlice::advance_slices(&mut unwritten, bytes),
+            }
         }
     }
-}
-
-impl PartsBuf {
-    fn skip_empty(&mut self) {
-        while self.parts.get(self.at).is_some_and(Bytes::is_empty) {
-            self.at += 1;
-        }
-    }
+    parts.clear();
+    write.flush().await
 }

@@ -122,10 +122,19 @@ pub type Parts = Vec<Bytes>;
 
 /// Encodes a message.
 pub fn encode(message: &PeerMessage) -> Parts {
-    let mut body = Vec::with_capacity(64);
-    let mut tail = Vec::new();
-    let kind = encode_body(message, &mut body, &mut tail);
-    encode_frame(kind as u8, &body, tail)
+    let mut parts = Vec::new();
+    encode_into(message, &mut Vec::new(), &mut parts);
+    parts
+}
+
+/// Appends the buffers of a message's frame to `parts`. `scratch` is overwritten.
+pub fn encode_into(message: &PeerMessage, scratch: &mut Vec<u8>, parts: &mut Parts) {
+    scratch.clear();
+    scratch.extend_from_slice(&[0; HEADER_BYTES]);
+    let first = parts.len();
+    parts.push(Bytes::new());
+    let kind = encode_body(message, scratch, parts);
+    parts[first] = finish_head(fields_of(kind as u8), scratch, &parts[first + 1..]);
 }
 
 /// Encodes a message that rejects a peer because it has no protocol version in common with this
@@ -139,12 +148,12 @@ pub fn encode_refusal(theirs: Versions) -> Parts {
     let mut body = Vec::new();
     put_string(&mut body, &reason);
     let version = theirs.newest.min(GREETING_VERSION);
-    encode_frame_as([FrameKind::Refused as u8, version, 0, 0, 0, 0, 0, 0], &body, Vec::new())
+    encode_frame_as([FrameKind::Refused as u8, version, 0, 0, 0, 0, 0, 0], &body)
 }
 
 /// Encodes a keep-alive frame.
 pub fn keep_alive() -> Parts {
-    encode_frame(FrameKind::KeepAlive as u8, &[], Vec::new())
+    encode_frame(FrameKind::KeepAlive as u8, &[])
 }
 
 /// Encodes a keep-alive frame that carries `probe`.
@@ -152,13 +161,18 @@ pub fn encode_probe(probe: Probe) -> Parts {
     let kind = FrameKind::KeepAlive as u8;
     let mut fields = [kind, version_of(kind), 0, 0, 0, 0, 0, 0];
     fields[2..].copy_from_slice(&probe.encode());
-    encode_frame_as(fields, &[], Vec::new())
+    encode_frame_as(fields, &[])
 }
 
-pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
+pub(crate) fn encode_frame(kind: u8, body: &[u8]) -> Parts {
+    encode_frame_as(fields_of(kind), body)
+}
+
+/// Returns the header fields of a frame of this `kind`, after the length and the checksum.
+fn fields_of(kind: u8) -> [u8; 8] {
     let Versions { oldest, newest } = Versions::SUPPORTED;
     let versions = if kind == FrameKind::Hello as u8 { [oldest, newest] } else { [0; 2] };
-    encode_frame_as([kind, version_of(kind), versions[0], versions[1], 0, 0, 0, 0], body, tail)
+    [kind, version_of(kind), versions[0], versions[1], 0, 0, 0, 0]
 }
 
 /// Returns the protocol version to write in the header of a frame of this `kind`.
@@ -168,23 +182,22 @@ fn version_of(kind: u8) -> u8 {
 }
 
 /// Encodes a frame whose header has `fields` after the length and the checksum.
-fn encode_frame_as(fields: [u8; 8], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
-    let body_bytes = body.len() + tail.iter().map(Bytes::len).sum::<usize>();
-    let mut head = Vec::with_capacity(HEADER_BYTES + body.len());
-    head.extend_from_slice(&length_u32(body_bytes).to_le_bytes());
-    head.extend_from_slice(&[0; 4]);
-    head.extend_from_slice(&fields);
-    head.extend_from_slice(body);
+fn encode_frame_as(fields: [u8; 8], body: &[u8]) -> Parts {
+    vec![finish_head(fields, &mut [&[0; HEADER_BYTES], body].concat(), &[])]
+}
+
+/// Fills in the header of a frame that consists of `head` and `tail`, and returns a copy of `head`.
+fn finish_head(fields: [u8; 8], head: &mut [u8], tail: &[Bytes]) -> Bytes {
+    let body_bytes = head.len() - HEADER_BYTES + tail.iter().map(Bytes::len).sum::<usize>();
+    head[..4].copy_from_slice(&length_u32(body_bytes).to_le_bytes());
+    head[8..HEADER_BYTES].copy_from_slice(&fields);
     let mut crc = crc32fast::Hasher::new();
     crc.update(&head[8..]);
-    for part in &tail {
+    for part in tail {
         crc.update(part);
     }
     head[4..8].copy_from_slice(&crc.finalize().to_le_bytes());
-    let mut parts = Vec::with_capacity(1 + tail.len());
-    parts.push(Bytes::from(head));
-    parts.append(&mut tail);
-    parts
+    Bytes::copy_from_slice(head)
 }
 
 /// Removes the first message from `buf`, skipping keep-alives. Returns `None` if more bytes are
@@ -256,6 +269,10 @@ fn decode_frame(
 /// Splits `bytes` bytes off `buf`. Small frames are copied, because entries are retained for a long
 /// time and a slice would keep the whole receive buffer alive.
 fn take(buf: &mut BytesMut, bytes: usize) -> Bytes {
-    let frame = buf.split_to(bytes);
-    if bytes <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&frame) } else { frame.freeze() }
+    if bytes > COPIED_BYTES_MAX {
+        return buf.split_to(bytes).freeze();
+    }
+    let frame = Bytes::copy_from_slice(&buf[..bytes]);
+    buf.advance(bytes);
+    frame
 }
