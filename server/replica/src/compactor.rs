@@ -124,6 +124,13 @@ impl Compactor {
         self.purge_limiter.lift();
     }
 
+    /// Makes [`Compactor::reclaim`] due, if applied entries have left work for it.
+    pub(crate) fn schedule_reclaim(&mut self, state: &State, now: Micros) {
+        if self.next_reclaim.is_none() && (state.unpurged() > 0 || state.trimmable() > 0) {
+            self.next_reclaim = Some(now);
+        }
+    }
+
     /// When [`Compactor::reclaim`] next has work, if deleted keys or compacted changes remain.
     pub(crate) fn next_due(&self) -> Option<Micros> {
         self.next_reclaim

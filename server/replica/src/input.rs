@@ -189,6 +189,19 @@ pub enum Input {
     Stop,
 }
 
+impl Input {
+    /// Whether the input belongs to an ordinary request, so that it gives the maintenance no work.
+    pub(crate) fn is_on_request_path(&self) -> bool {
+        if let Input::Peer { message, .. } = self {
+            return matches!(
+                message,
+                PeerMessage::Raft(_) | PeerMessage::Relay { .. } | PeerMessage::Relayed { .. }
+            );
+        }
+        matches!(self, Input::Propose(_) | Input::Read(_) | Input::KeepAlive { .. })
+    }
+}
+
 /// An operator's request to list or change the members, or to transfer leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembersRequest {

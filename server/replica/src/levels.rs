@@ -11,9 +11,10 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
 use engine::disk::Disk;
+use parking_lot::RwLock;
 use protocol::ErrorCode;
 use raft::{Lane, Link, Micros, NodeId};
-use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, encode_raise, strip_credential};
+use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, State, encode_raise, strip_credential};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -139,8 +140,8 @@ impl FeatureLevels {
 
     /// Removes the credential from a command if the cluster's feature level does not allow
     /// credentials in the log.
-    pub(crate) fn downgrade<'a>(&self, command: &'a [u8]) -> Cow<'a, [u8]> {
-        if self.reached >= CREDENTIAL_LEVEL {
+    pub(crate) fn downgrade<'a>(&self, state: &RwLock<State>, command: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.reached >= CREDENTIAL_LEVEL || state.read().level() >= CREDENTIAL_LEVEL {
             Cow::Borrowed(command)
         } else {
             strip_credential(command)
@@ -210,6 +211,20 @@ mod tests {
         levels.check(&mut node.cx(), 0).unwrap();
         levels.observe(state::SUPPORTED_LEVEL + 1);
         assert!(matches!(levels.check(&mut node.cx(), 0), Err(ReplicaError::Level { .. })));
+    }
+
+    /// Regression: until the next check, the leader removed credentials that the state required.
+    #[test]
+    fn credential_is_kept_as_soon_as_the_raise_is_applied() {
+        let (levels, state) = (FeatureLevels::new(CREDENTIAL_LEVEL), RwLock::new(State::new()));
+        let mut command = bytes::BytesMut::new();
+        state::encode_command(state::Origin::NONE, &state::Command::Expire, &mut command);
+        state::set_principal(7, state::Credential::CERTIFICATE, &mut command);
+        assert_ne!(*levels.downgrade(&state, &command), *command);
+        let (raise, place) = (encode_raise(0, CREDENTIAL_LEVEL), engine::Location::new(0, 0));
+        let loaded = state::LoadedValues::new();
+        state.write().apply(1, &raise, place, &loaded, &mut Vec::new()).unwrap();
+        assert_eq!(*levels.downgrade(&state, &command), *command);
     }
 
     #[test]

@@ -169,25 +169,18 @@ impl MemoryBudget {
     }
 
     /// Limits what writes copy during a checkpoint. Must follow each step of `checkpointer`.
-    /// Returns whether entries that have waited for the checkpoint may now be applied.
     ///
     /// Half of the free memory is available at once, and the other half as the view is encoded. So
     /// entries keep being applied even if they all write keys that the encoder reaches last.
-    pub(crate) fn limit_copies(
-        &mut self,
-        state: &RwLock<State>,
-        checkpointer: &mut Checkpointer,
-    ) -> bool {
+    pub(crate) fn limit_copies(&mut self, state: &RwLock<State>, checkpointer: &mut Checkpointer) {
         let Some(view) = checkpointer.view_status() else {
-            let Some(copied_bytes_max) = self.copied_bytes_max.take() else { return false };
-            let mut state = state.write();
-            let was_outrun = state.copied_bytes() > copied_bytes_max;
-            state.count_copies(false);
-            self.copy_bytes = 0;
-            return was_outrun;
+            if self.copied_bytes_max.take().is_some() {
+                state.write().count_copies(false);
+                self.copy_bytes = 0;
+            }
+            return;
         };
         let state = state.read();
-        let was_outrun = self.is_outrun(&state);
         let bytes_max = self.limits.state_bytes_max();
         let free_bytes = bytes_max.saturating_sub(state.memory_bytes().total())
             + (self.limits.limit_bytes - bytes_max) / COPY_RESERVE_DIVISOR;
@@ -201,7 +194,6 @@ impl MemoryBudget {
         if self.copy_bytes > half / 2 {
             checkpointer.expedite();
         }
-        was_outrun && !self.is_outrun(&state)
     }
 
     /// Whether the next entry must wait until more of the running checkpoint is encoded.

@@ -144,7 +144,10 @@ impl QuotaGuard {
         self.has_admitted = false;
         if self.known.is_empty() {
             self.tracker = None;
-            return self.ledgers.clear();
+            if !self.ledgers.is_empty() {
+                self.ledgers.clear();
+            }
+            return;
         }
         self.observe_term(cx);
         self.tracker.take_if(|tracker| cx.now > tracker.needed_at.plus(TRACKING_US));

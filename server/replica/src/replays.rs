@@ -40,8 +40,7 @@ impl Replays {
         self.waiting.push_back(read);
     }
 
-    /// Starts the reads that the pacer admits, or all of them during a shutdown. Called once per
-    /// turn.
+    /// Starts the reads that the pacer admits, or all of them during a shutdown.
     pub(crate) fn advance(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -40,7 +40,7 @@ pub(crate) struct RunWriter {
     encoding: Option<(Task<Vec<EncodedRun>>, u64)>,
     /// The runs that wait for the disk, in the engine's order.
     placing: VecDeque<Placing>,
-    /// Whether the next turn should look for unwritten changes.
+    /// Whether the next step should look for unwritten changes.
     is_due: bool,
     backlog_since: Option<Micros>,
     /// Since when a run has waited to enter the directory on a disk that is short of space.
@@ -116,23 +116,22 @@ impl RunWriter {
         }
     }
 
-    /// Passes an encoded batch to the engine, and starts the next one if that is due. Returns
-    /// whether entries that have waited for the writer may now be applied.
-    pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) -> bool {
+    /// Passes an encoded batch to the engine, and starts the next one if that is due.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if let Some((task, captures)) = &self.encoding {
-            let (Some(runs), captures) = (task.take(), *captures) else { return false };
+            let (Some(runs), captures) = (task.take(), *captures) else { return };
             self.encoding = None;
             for run in runs {
                 self.append(cx.engine, run, captures, false);
             }
         }
         if !self.is_due || self.placing.iter().any(|placing| !placing.is_fetched) {
-            return false;
+            return;
         }
         let state = cx.state.read();
         self.is_due = state.feed().has_backlog();
         self.backlog_since = self.backlog_since.filter(|_| self.is_due);
-        let (was_outrun, number_max) = (self.is_outrun(&state), self.number_max.take());
+        let number_max = self.number_max.take();
         let size = run_size(cx.engine, cx.tuning);
         let changes_min = BATCH_RUNS * size.changes as u64;
         if state.level() >= FEED_LEVEL
@@ -147,7 +146,6 @@ impl RunWriter {
             let task = cx.worker.spawn(move || unwritten.encode(size));
             self.encoding = Some((task, cx.engine.captures()));
         }
-        was_outrun && !self.is_outrun(&state)
     }
 
     /// Whether the next entry must wait until more runs are durable.

@@ -27,7 +27,7 @@ mod superseded;
 const PEER_READS_MAX: usize = 16;
 
 /// A client read of several values counts as a range scan if it has at least this many bytes. The
-/// values of a range scan are cached only while memory is free.
+/// values of range scans share a part of the cache.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
 /// The number of most recent disk reads in flight that a new client read may join if it needs the
@@ -86,8 +86,8 @@ pub(crate) enum FeedReader {
 
 impl Purpose {
     /// Chooses whether the values of this read are cached. Client reads are cached because they
-    /// tend to repeat; large scans use only free memory. No other read is cached; for example,
-    /// a compare-and-set is about to overwrite the value that it reads.
+    /// tend to repeat; large scans have a smaller allowance. No other read is cached; for
+    /// example, a compare-and-set is about to overwrite the value that it reads.
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Jobs run one at a time, in the order in which they were spawned.
 //! - A job owns its input, and touches neither the state lock nor the engine.
-//! - A turn follows every job, so a component only has to poll its [`Task`] once per turn.
+//! - The maintenance runs after every job, so a component only has to poll its [`Task`] there.
 
 use std::fmt;
 use std::sync::Arc;

@@ -691,6 +691,7 @@ impl Node {
         let options = ReplicaOptions {
             raft,
             checkpoint_interval_bytes: self.plan.checkpoint_interval_bytes,
+            disk_bytes: sizes.disk_bytes,
             history,
             advertise: address_of(self.id),
             cluster_id: membership.founding.cluster_id(),

@@ -99,8 +99,7 @@ fn member_policy(config: &NodeConfig) -> Option<MemberPolicy> {
 fn history_limits(config: &NodeConfig) -> io::Result<Option<HistoryLimits>> {
     let Some(mut limits) = config.history else { return Ok(None) };
     if limits.feed_bytes == FEED_BYTES_OF_DISK {
-        let file_system = rustix::fs::statvfs(&config.data)?;
-        limits.feed_bytes = file_system.f_blocks.saturating_mul(file_system.f_frsize) / 4;
+        limits.feed_bytes = file_system_bytes(config)? / 4;
     }
     let bytes_min = HistoryLimits::FEED_SLOTS_MIN * config.slot_bytes;
     if limits.feed_bytes < bytes_min {
@@ -112,6 +111,11 @@ fn history_limits(config: &NodeConfig) -> io::Result<Option<HistoryLimits>> {
         );
     }
     Ok(Some(limits))
+}
+
+fn file_system_bytes(config: &NodeConfig) -> io::Result<u64> {
+    let file_system = rustix::fs::statvfs(&config.data)?;
+    Ok(file_system.f_blocks.saturating_mul(file_system.f_frsize))
 }
 
 pub(super) fn replica_options(
@@ -130,9 +134,11 @@ pub(super) fn replica_options(
     };
     raft.cache_bytes_max = log_cache_bytes(config.memory, raft.cache_bytes_max);
     raft.lease = config.lease_reads.then(|| raft.lease_max());
+    let quota_bytes = if config.space_bytes_max > 0 { config.space_bytes_max } else { u64::MAX };
     Ok(ReplicaOptions {
         raft,
         checkpoint_interval_bytes: config.checkpoint_interval_bytes,
+        disk_bytes: file_system_bytes(config)?.min(quota_bytes),
         history: history_limits(config)?,
         advertise: config.advertise.clone(),
         cluster_id: record.founding.cluster_id(),

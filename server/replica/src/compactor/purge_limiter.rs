@@ -118,7 +118,7 @@ impl PurgeLimiter {
         if now.since(since) < pause_us_max { 0 } else { u64::MAX }
     }
 
-    /// Returns whether keys remain to be purged at the limited rate. Must be called in every turn.
+    /// Returns whether keys remain to be purged at the limited rate. Must precede every step.
     pub(super) fn applies(
         &mut self,
         state: &State,

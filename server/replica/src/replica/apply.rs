@@ -71,6 +71,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
         }
         self.checkpointer.defer_drop(state.take_deferred_drop());
+        if self.applier.index() > before || self.applier.is_busy() {
+            self.compactor.schedule_reclaim(&state, self.now);
+        }
         if self.published.are_permissions_stale(&state) {
             self.publish_permissions(&state);
         }

@@ -21,10 +21,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn handle_engine_events(&mut self) -> Result<(), ReplicaError> {
         let mut events = std::mem::take(&mut self.events);
         for event in events.drain(..) {
+            self.needs_maintenance |= !matches!(event, Event::Durable { .. });
             self.handle_engine_event(event)?;
         }
         self.events = events;
-        self.snapshots.advance(&mut context!(self));
         Ok(())
     }
 

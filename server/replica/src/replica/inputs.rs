@@ -188,7 +188,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         waiter: Option<Waiter>,
         requester: Option<Requester>,
     ) {
-        let command = self.levels.downgrade(command);
+        let command = self.levels.downgrade(&self.state, command);
         if !self.proposer.fits(&command) {
             self.propose_entry();
         }

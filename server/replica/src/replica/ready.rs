@@ -20,10 +20,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             // location. The Raft core returns no more committed entries until those are applied.
             self.apply_committed()?;
         }
+        let mut ready = self.ready.take().unwrap_or_default();
         loop {
             self.recovery.persist(&mut context!(self))?;
-            let mut ready = std::mem::take(&mut self.ready);
             let more = self.raft.ready(&mut ready);
+            self.needs_maintenance |= !ready.snapshots.is_empty() || !ready.events.is_empty();
             if let Some(write) = ready.write.take() {
                 self.values.prefetch_batches(&mut context!(self), &write.batches);
                 self.engine.append(append_of(write));
@@ -51,12 +52,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             for event in ready.events.drain(..) {
                 self.handle_raft_event(&event);
             }
-            ready.clear();
-            self.ready = ready;
             if more == More::No {
                 break;
             }
         }
+        self.ready = Some(ready);
         let committed = self.raft.commit_index().min(self.raft.durable_index());
         self.engine.set_committed(committed.0, self.now.0);
         self.proposer.clear_pending_bytes();

@@ -306,6 +306,8 @@ fn acquire_retried_on_another_node_is_answered_there() {
 fn keep_alive_through_a_follower_costs_no_entry() {
     let (mut cluster, leader, follower) = forwarding();
     let session = cluster.open_session(follower, 1);
+    // A new leader proposes entries of its own.
+    cluster.advance(100);
     let last = cluster.node(leader).raft().last_index();
     let keep_alive = |cluster: &mut Cluster, session| {
         let (reply_to, if_not_leader) = (cluster.reply_to(), IfNotLeader::Relay);

@@ -16,6 +16,7 @@ mod large_deletes;
 mod levels;
 mod links;
 mod locations;
+mod maintenance;
 mod memory;
 mod payloads;
 mod priorities;

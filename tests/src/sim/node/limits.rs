@@ -16,6 +16,7 @@ use crate::sim::profile::capacity::{CapacityPlan, Resource};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     pub(super) memory: MemoryLimits,
+    pub(super) disk_bytes: u64,
     pub(super) client_bytes_max: u64,
     pub(super) queue_bytes_max: usize,
 }
@@ -30,6 +31,7 @@ pub(super) struct Controls {
 impl Sizes {
     /// `variant` differs between nodes, and between their starts.
     pub(super) fn pick(plan: &Plan, variant: u64) -> Sizes {
+        let disk_bytes = plan.capacity.map_or(u64::MAX, |_| CapacityPlan::DISK_BYTES);
         if !plan.has_overload {
             let client_bytes_max = Budget::BYTES_MAX_DEFAULT;
             let queue_bytes_max = usize::try_from(client_bytes_max).unwrap_or(usize::MAX);
@@ -37,11 +39,12 @@ impl Sizes {
                 Some(Resource::Memory) => MemoryLimits::strict(CapacityPlan::MEMORY_BYTES),
                 Some(Resource::Disk) | None => MemoryLimits::NONE,
             };
-            return Sizes { memory, client_bytes_max, queue_bytes_max };
+            return Sizes { memory, disk_bytes, client_bytes_max, queue_bytes_max };
         }
         Sizes {
             // The state may use half of a small limit.
             memory: MemoryLimits::strict(2 * STATE_BYTES_MAX),
+            disk_bytes,
             client_bytes_max: if variant.is_multiple_of(3) { 2 << 20 } else { 256 << 10 },
             queue_bytes_max: 64 << 10,
         }

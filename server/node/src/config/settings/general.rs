@@ -341,7 +341,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "tick-ms",
         value_name: "MS",
-        help: "Raft tick interval in milliseconds [default: 10]",
+        help: "Raft tick interval in milliseconds. Background work may start this much later \
+               [default: 10]",
         set: |draft, text| number(text, 1..=1_000).map(|ms| draft.config.tick_ms = ms),
     },
     Setting {
