@@ -101,10 +101,10 @@ pub mod config {
 
 pub mod connection {
     pub use service::Service as Shared;
+    pub use service::admission::adjust_limits as admit;
     pub use service::budget::Budget;
     pub use service::compat::Authorizer as Guard;
     pub use service::compat::Work;
-    pub use service::compat::adjust_limits as admit;
     pub use service::compat::{Frames, ask, check_admin, enter, serve};
     pub use service::inline_slots::InlineSlots as Seats;
     pub use service::native::{Connection as Conversation, answer_hello, reject as refuse};

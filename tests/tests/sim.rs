@@ -162,7 +162,7 @@ fn every_limit_is_reached_and_falls_only_on_the_greedy_clients() {
     let summary = run_seeds(Profile::Overload, 2);
     for (kind, outcome) in [
         ("bulk-write", "shed"),
-        ("bulk-read", "done"),
+        ("bulk-read", "shed"),
         ("filler", "no-memory"),
         ("etcd-call", "canceled"),
         ("etcd-call", "refused"),

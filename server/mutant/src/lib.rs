@@ -136,6 +136,8 @@ mutants! {
     LeaseRenewalNotLogged,
     /// A command passes an earlier one of its connection that is held in the inbox.
     HeldCommandOvertaken,
+    /// A full read queue rejects every connection, whatever its share.
+    ReadSharesIgnored,
     /// A full write queue rejects light connections too.
     FullQueueRejectsAll,
     /// A leader accepts new data beyond its memory limit.
@@ -167,7 +169,7 @@ mutants! {
     StopToldNotDone PassedNotTold KeptAliveWhileExpiring RemovedNotTold NamesakeKept AskedWhileOwed
     LevelOfAny PastTooNew SequenceNotCompared BackfillWithoutTombstones ReusedByChecksum
     SnapshotReusesNothing SnapshotReplacesLastHistory DiscardWithoutQuorum DiscardWithoutDoubt
-    RestOfRevisionSkipped AclNotChecked PriorityWithoutBackoff ReadSharesIgnored
+    RestOfRevisionSkipped AclNotChecked PriorityWithoutBackoff
 }
 
 #[cfg(feature = "mutants")]

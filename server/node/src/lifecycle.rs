@@ -19,6 +19,7 @@ use std::sync::Arc;
 use engine::disk::huge_pages;
 use parking_lot::RwLock;
 use replica::StateReloads;
+use service::admission;
 use service::budget::Budget;
 use service::counters::ClientCounters;
 use service::listener::{Acceptor, Phase};
@@ -79,6 +80,7 @@ fn run_on(
     runtime.spawn(Arc::clone(&budget).run_reviews());
     runtime.spawn(allocator::release_near(config.memory.limit_bytes));
     let certificate_expiry = monitor_certificates(runtime.handle(), ports, clock);
+    runtime.spawn(admission::adjust_limits(Arc::clone(&budget), Arc::clone(&counters), clock));
     let jwt_keys = JwtKeys::start(&config.jwt, &runtime, clock)?;
     let peer_traffic = PeerTraffic::default();
     let zookeeper_counters = Arc::<zookeeper::Counters>::default();

@@ -36,8 +36,6 @@ pub struct Clients {
     queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
     last_id: AtomicU64,
     pub(crate) leader: watch::Sender<Option<LeaderHint>>,
-    /// The ID of the `leader`, or 0. Every request of a logged-in client reads it.
-    leader_id: AtomicU64,
     /// The only copy of the availability, which front ends, probes and the hub read or await.
     pub(crate) availability: watch::Sender<AvailabilityReport>,
     term: AtomicU64,
@@ -80,12 +78,11 @@ impl Clients {
 
     /// Whether `node` is the leader, as far as this node knows.
     pub fn is_led_by(&self, node: u64) -> bool {
-        node != 0 && self.leader_id.load(Ordering::Relaxed) == node
+        self.leader.borrow().as_ref().is_some_and(|leader| leader.node == node)
     }
 
     /// Publishes the current leader.
     pub fn set_leader(&self, leader: Option<LeaderHint>) {
-        self.leader_id.store(leader.as_ref().map_or(0, |leader| leader.node), Ordering::Relaxed);
         self.leader.send_if_modified(|known| std::mem::replace(known, leader) != *known);
     }
 

@@ -16,7 +16,6 @@ use raft::Micros;
 use replica::{Answer, ClientId, ReplyTo};
 use state::State;
 use support::certificates::Certificate;
-use support::clock::Clock;
 use tls::{Port, Stream};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -33,6 +32,7 @@ use crate::listener::{Acceptor, Phase};
 use crate::native::{self, Connection};
 pub use crate::read::{Count, Fetch, Query, TxnRecord, View, answer_exceeds};
 use crate::read::{Events, PageEnd, Reply, Step, Usage, explain};
+use crate::write::is_sheddable;
 pub use crate::write::{Plan, plan, reply_for};
 use crate::{ClientQueue, Credentials, Handle, OpResult, ReplySink, Service};
 
@@ -306,19 +306,18 @@ impl Budget {
     }
 
     pub fn waiting(&self, work: Work) -> u64 {
-        if work == Work::Read { 0 } else { self.requests() }
+        if work == Work::Read { self.reads() } else { self.requests().saturating_sub(self.reads()) }
     }
 
-    pub fn waiting_max(&self, _: Work) -> u64 {
-        u64::MAX
+    pub fn waiting_max(&self, work: Work) -> u64 {
+        if work == Work::Read { self.reads_max() } else { u64::MAX }
     }
 
-    pub fn set_waiting_max(&self, _: Work, _: u64) {}
-}
-
-/// Never returns. Waiting reads have no limit to adjust.
-pub async fn adjust_limits(_: Arc<Budget>, _: Arc<ClientCounters>, _: Clock) {
-    std::future::pending::<()>().await;
+    pub fn set_waiting_max(&self, work: Work, waiting_max: u64) {
+        if work == Work::Read {
+            self.set_reads_max(waiting_max);
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -331,8 +330,8 @@ impl Work {
     pub const ALL: [Work; 2] = [Work::Read, Work::Write];
 }
 
-pub fn sheddable_work(_: &Request) -> Option<Work> {
-    None
+pub fn sheddable_work(request: &Request) -> Option<Work> {
+    is_sheddable(request).then_some(Work::Read)
 }
 
 #[doc(hidden)]

@@ -2,9 +2,9 @@
 //!
 //! A front end translates its protocol to typed operations ([`Op`]), and translates one ordered
 //! stream of replies, events and progress ([`Output`]) back. The service authenticates and
-//! authorizes clients, applies backpressure, forwards writes to the leader, serves reads from the
-//! local state, and runs watch streams. A front end knows nothing of Raft, the log or the state
-//! lock.
+//! authorizes clients, sheds load, applies backpressure, forwards writes to the leader, serves
+//! reads from the local state, and runs watch streams. A front end knows nothing of Raft, the log
+//! or the state lock.
 //!
 //! There are two ways to use a connection, with the same logic behind both:
 //!
@@ -65,7 +65,9 @@ pub use self::api::{kv, lease, znodes};
 pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
-pub use self::limits::{budget, connection_slots, counters, inline_slots, pacing, transport};
+pub use self::limits::{
+    admission, budget, connection_slots, counters, inline_slots, pacing, transport,
+};
 pub use self::queue::ClientQueue;
 pub use self::service::retry::{RETRY_INTERVAL, Retry};
 pub use self::service::znodes::{ZnodeStats, Znodes};

@@ -26,6 +26,7 @@ use crate::authenticator::Authenticator;
 use crate::clients::{Clients, Closing, closed};
 use crate::drain::Drain;
 use crate::inbox::Inbox;
+use crate::limits::admission::Shares;
 use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
 use crate::limits::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
@@ -114,6 +115,8 @@ pub struct Service {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) budget: Arc<Budget>,
+    /// The connections that compete for a full read queue.
+    pub(crate) shares: Arc<Shares>,
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
     pub(crate) authenticator: Authenticator,
@@ -149,6 +152,7 @@ impl Service {
             inbox,
             clients,
             budget,
+            shares: Arc::default(),
             gate,
             inline_slots,
             authenticator: Authenticator::default(),
@@ -369,9 +373,9 @@ impl Service {
         &self.inbox
     }
 
-    /// The memory budget, which the node reviews regularly.
-    pub fn budget(&self) -> &Budget {
-        &self.budget
+    /// The memory budget and the request counters, which the node reviews regularly.
+    pub fn load(&self) -> (&Budget, &crate::counters::ClientCounters) {
+        (&self.budget, &self.clients.counters)
     }
 
     /// The connection table.

@@ -61,6 +61,23 @@ pub enum Plan {
     Ping,
 }
 
+/// Returns whether `request` is a linearizable read of keys or locks, to which admission control
+/// applies. A stale read does not wait for the replica, and a waiting watch costs nothing.
+pub(crate) fn is_sheddable(request: &Request) -> bool {
+    let (Request::Get { consistency, .. }
+    | Request::GetAt { consistency, .. }
+    | Request::Range { consistency, .. }
+    | Request::Scan(Scan { consistency, .. })
+    | Request::Count { consistency, .. }
+    | Request::History { consistency, .. }
+    | Request::Locks { consistency, .. }
+    | Request::LockQuery { consistency, .. }) = request
+    else {
+        return false;
+    };
+    *consistency == Consistency::Linearizable
+}
+
 /// Decides how to execute `request`. For a write, checks permissions and encodes the command into
 /// `command`.
 ///

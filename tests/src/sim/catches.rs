@@ -123,6 +123,7 @@ pub const ALL: &[Catch] = &[
     within(5, Profile::Overload, "HeldCommandOvertaken"),
     within(5, Profile::Overload, "LightClientRefusedMemory"),
     within(5, Profile::Overload, "MemoryLimitIgnored"),
+    within(20, Profile::Overload, "ReadSharesIgnored"),
     within(5, Profile::Terms, "CountsStaleVotes"),
     within(20, Profile::Sites, "FreshBeforeApplied"),
     within(20, Profile::Sites, "HeartbeatBoundsStaleness"),

@@ -3,7 +3,7 @@
 //! | Client | Reaches | Requires |
 //! | --- | --- | --- |
 //! | A bulk writer | Request holding, and the limit of the write queue | Its writes keep their order |
-//! | A bulk reader | Request holding | |
+//! | A bulk reader | Admission control | |
 //! | A filler | The leader's memory limit | The state stays near that limit, and only growth is rejected |
 //! | A quiet client | | No queue rejects it |
 //! | Two [etcd clients](etcd) | The client memory | See there |

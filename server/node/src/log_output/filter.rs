@@ -12,6 +12,7 @@ const VARIABLE: &str = "HOLDFAST_LOG";
 /// is mapped like its parent.
 const FORMER_TARGETS: &[(&str, &[&str])] = &[
     ("load", &["service::limits"]),
+    ("load::admission", &["service::limits::admission"]),
     ("server", &["server", "backup", "ctl", "node", "replica", "service", "state", "support"]),
     ("server::admin", &["node::admin"]),
     ("server::certificates", &["support::certificates"]),
@@ -83,7 +84,7 @@ mod tests {
             ("info,server::peer=debug", "node::peer", "node::admin"),
             ("info,server::node=debug", "node::lifecycle::startup", "node::peer"),
             ("info,server::connection=debug", "service::native", "replica"),
-            ("info,load=debug", "service::limits::budget", "service::native"),
+            ("info,load=debug", "service::limits::admission", "service::native"),
         ] {
             assert_eq!(level(directives, selected), Some(Level::DEBUG), "{directives}");
             assert_eq!(level(directives, other), Some(Level::INFO), "{directives}");

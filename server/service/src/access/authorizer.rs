@@ -136,7 +136,6 @@ impl Authorizer {
     }
 
     /// Records whether this node is the leader. Call this before checking a command.
-    #[inline]
     pub(crate) fn refresh_leader(&mut self, service: &Service) {
         self.is_leader = self.is_open() || service.clients.is_led_by(service.node);
     }

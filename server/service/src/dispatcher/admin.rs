@@ -19,7 +19,8 @@ use crate::read::Query;
 use crate::write::Plan;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Starts `request` and returns `true`, if it is about quotas or clients.
+    /// Starts `request` and returns `true`, if it is about quotas or clients. Such a request is never
+    /// shed, because the operator needs it to end an overload.
     pub(super) fn start_admin(&mut self, pending: PendingRequest, request: &BulkRequest) -> bool {
         let started = if let BulkRequest::SetQuota(quota) = request {
             self.change_quota(pending, &quota.scope, Some(quota))
@@ -29,7 +30,7 @@ impl<S: ReplySink> Dispatcher<S> {
             self.list_clients(pending, limit)
         } else if let BulkRequest::Quotas = request {
             let plan = Plan::Read(Query::Quotas, Consistency::Linearizable);
-            self.admit().map(|()| self.execute(pending, IfNotLeader::Relay, plan))
+            self.admit(false).map(|()| self.execute(pending, IfNotLeader::Relay, plan))
         } else {
             return false;
         };
@@ -66,7 +67,7 @@ impl<S: ReplySink> Dispatcher<S> {
         scope: &QuotaScope,
         quota: Option<&Quota>,
     ) -> Result<(), Error> {
-        self.admit()?;
+        self.admit(false)?;
         self.authorizer.check_admin()?;
         if let Some(problem) = quota_scope_problem(scope).or_else(|| self.quota_problem(quota?)) {
             return Err(Error::not_done(ErrorCode::BadRequest, problem));
@@ -103,7 +104,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn list_clients(&mut self, pending: PendingRequest, limit: u32) -> Result<(), Error> {
-        self.admit()?;
+        self.admit(false)?;
         let limit = if limit == 0 { HEAVIEST_CLIENTS_MAX } else { limit.min(HEAVIEST_CLIENTS_MAX) };
         let clients = self.client_loads(limit as usize)?;
         self.reply_value(pending, OpResult::Bulk(BulkResponse::Clients(clients)));

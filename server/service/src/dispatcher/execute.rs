@@ -12,8 +12,8 @@ use replica::{Input, Proposal, SpaceNeed};
 use state::mutant::{self, Mutant};
 use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
 
-use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Route, Slot};
+use super::{Dispatcher, RETRY_AFTER_MS};
 use crate::api::kv::KvOp;
 use crate::api::op::{Envelope, Op};
 use crate::api::sink::ReplySink;
@@ -21,7 +21,7 @@ use crate::clients::Closing;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
 use crate::write::{
-    KvPlan, Plan, plan, plan_append, plan_bulk, plan_hide_history, plan_kv, plan_log,
+    KvPlan, Plan, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history, plan_kv, plan_log,
 };
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -58,7 +58,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         request: Request,
     ) {
-        if let Err(error) = self.admit() {
+        if let Err(error) = self.admit(is_sheddable(&request)) {
             return self.fail(pending, error);
         }
         let valid = request.validate(&self.service.limits);
@@ -74,7 +74,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         append: Append,
     ) {
-        let valid = self.admit().and_then(|()| append.validate(&self.service.limits));
+        let valid = self.admit(false).and_then(|()| append.validate(&self.service.limits));
         match valid.and_then(|()| plan_append(append, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
@@ -87,7 +87,8 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         request: LogRequest,
     ) {
-        let valid = self.admit().and_then(|()| request.validate(&self.service.limits));
+        let admitted = self.admit(!matches!(request, LogRequest::Write(_)));
+        let valid = admitted.and_then(|()| request.validate(&self.service.limits));
         match valid.and_then(|()| plan_log(request, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
@@ -95,7 +96,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn hide_history(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, revision: u64) {
-        let admitted = self.admit();
+        let admitted = self.admit(false);
         match admitted
             .and_then(|()| plan_hide_history(revision, &self.authorizer, &mut self.commands))
         {
@@ -105,7 +106,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn start_kv(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, op: KvOp) {
-        let admitted = self.admit();
+        let admitted = self.admit(op.read_consistency() == Some(Consistency::Linearizable));
         match admitted
             .and_then(|()| plan_kv(op, &self.service.limits, &self.authorizer, &mut self.commands))
         {
@@ -125,7 +126,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         request: &BulkRequest,
     ) {
-        let admitted = self.admit();
+        let admitted = self.admit(matches!(request, BulkRequest::Leases { .. }));
         let (limits, authorizer) = (&self.service.limits, &self.authorizer);
         match admitted.and_then(|()| plan_bulk(request, limits, authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
@@ -133,19 +134,38 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Fails if the node is stopping or the client is not logged in. Otherwise prepares the
-    /// authorizer to check the operation.
+    /// Fails if the node is stopping, the client is not logged in, or the operation `is_read` and
+    /// the read queue is full. Otherwise prepares the authorizer to check the operation.
     #[expect(clippy::inline_always, reason = "the call costs 2 % of the instructions of a get")]
     #[inline(always)]
-    pub(super) fn admit(&mut self) -> Result<(), Error> {
+    pub(super) fn admit(&mut self, is_read: bool) -> Result<(), Error> {
         if self.closing != Closing::No {
             return Err(shutting_down());
         }
         self.check_login_end()?;
         self.authorizer.refresh(&self.service);
         self.is_logged_out = self.authorizer.is_logged_out();
-        self.authorizer.refresh_leader(&self.service);
-        self.authorizer.check_user()
+        self.authorizer.check_user()?;
+        if !is_read {
+            self.authorizer.refresh_leader(&self.service);
+        } else if self.is_overloaded() {
+            return Err(overloaded());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the node's read queue is full, and this connection has used its share of it.
+    #[inline]
+    fn is_overloaded(&mut self) -> bool {
+        let reads = self.inflight.reads + self.unconfirmed.len();
+        self.share.is_queue_full(reads)
+            && (self.has_used_share(reads) || mutant::is(Mutant::ReadSharesIgnored))
+    }
+
+    #[cold]
+    fn has_used_share(&mut self, reads: usize) -> bool {
+        let (claim, limit) = (&mut self.inflight.claim, self.service.budget.reads_max());
+        self.service.shares.is_exceeded(claim, self.party, reads as u64, limit)
     }
 
     /// Whether the connection has no unanswered request and no watch.
@@ -248,7 +268,8 @@ impl<S: ReplySink> Dispatcher<S> {
                 let pending = pending.holding(&transaction.operations);
                 transaction.if_not_leader = if_not_leader;
                 // Only the log orders a transaction after the connection's unanswered writes.
-                if self.inflight.has_non_reads() {
+                // It is never shed, so it must not overfill the node's read queue either.
+                if self.inflight.has_non_reads() || self.is_overloaded() {
                     return self.propose_read_only(pending, &transaction);
                 }
                 self.queue_read(Read { pending, query: Query::ReadOnly(transaction) });
@@ -295,4 +316,9 @@ impl<S: ReplySink> Dispatcher<S> {
         let owner = self.service.replica.read_state().session(session).map_or(0, |it| it.user);
         self.authorizer.check_session(owner)
     }
+}
+
+fn overloaded() -> Error {
+    let message = "node is overloaded; retry later";
+    Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
 }

@@ -10,6 +10,7 @@ use state::State;
 
 use crate::api::lease::Stage;
 use crate::clients::Closing;
+use crate::limits::admission::Claim;
 use crate::queue::WatchKey;
 use crate::read::{Fetch, KvQuery, Query};
 use crate::watch::RunRead;
@@ -220,6 +221,8 @@ pub(super) struct Inflight {
     pub(super) waiting_watches: usize,
     /// The total size of the requests counted in `waiting`.
     pub(super) waiting_bytes: u64,
+    /// The connection's claim on a full read queue.
+    pub(super) claim: Option<Claim>,
 }
 
 impl Inflight {
@@ -274,6 +277,9 @@ impl Inflight {
         self.bytes -= bytes;
         assert!(self.reads <= self.requests, "every read is a request");
         assert!(self.reads > 0 || self.fetch_bytes == 0, "only a read reserves memory for values");
+        if self.reads == 0 {
+            self.claim = None;
+        }
         Some(slot)
     }
 

@@ -17,7 +17,8 @@ use crate::write::{Plan, plan_lease_command};
 
 impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_lease(&mut self, pending: PendingRequest, op: LeaseOp) {
-        let admitted = self.admit().and_then(|()| self.authorizer.check_current());
+        let is_read = matches!(op, LeaseOp::TimeToLive { .. } | LeaseOp::List);
+        let admitted = self.admit(is_read).and_then(|()| self.authorizer.check_current());
         if let Err(error) = admitted.and_then(|()| self.authorizer.check_restored()) {
             return self.fail(pending, error);
         }

@@ -4,7 +4,7 @@ use protocol::{Error, ErrorCode};
 use replica::{Answer, Input, Proposal, ReplyTo};
 
 use super::Dispatcher;
-use super::inflight::{Confirmed, Read};
+use super::inflight::Confirmed;
 use crate::api::sink::ReplySink;
 use crate::limits::budget::{Held, Pool};
 use crate::queue::Messages;
@@ -37,12 +37,9 @@ impl<S: ReplySink> Dispatcher<S> {
         // Writes cost as much as in the replica's queue, so that the budget slows a connection
         // before that queue rejects its writes.
         let writes = (self.inflight.requests - self.inflight.reads) * Proposal::OVERHEAD_BYTES;
-        // A waiting read takes several times the size of its request.
-        let reads = (self.inflight.reads * size_of::<Read>()).saturating_sub(IDLE_TABLE_BYTES);
         let held = Held {
             in_flight: to_usize(self.inflight.bytes)
                 + writes
-                + reads
                 + self.inflight.fetch_bytes
                 + busy_tables,
             buffers: to_usize(self.confirmed.bytes) + results + self.out.held_bytes() + input_bytes,
@@ -54,7 +51,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let traffic = std::mem::take(&mut self.traffic);
         self.holder().count(traffic);
         let requests = self.inflight.requests + self.confirmed.len() + self.inflight.local;
-        self.share.count(requests);
+        self.share.count(requests, self.inflight.reads);
         self.watch_output.observe(self.out.unwritten_bytes());
     }
 

@@ -281,23 +281,56 @@ fn trickling_client_is_disconnected_but_slow_client_is_not() {
     }
 }
 
-/// Only the memory budget bounds the reads of all connections while the replica confirms none.
+/// A full read queue must not cost clients their writes or their locks.
 #[test]
-fn waiting_reads_are_bounded_by_the_budget_and_a_quiet_client_is_accepted() {
-    let budget = Arc::new(Budget::new(1 << 20));
-    let flood = |count| {
-        let mut connection = connection_within(10, &budget);
-        for _ in 0..count {
-            submit(&mut connection, (0..100).map(|_| get(b"k")));
-            connection.dispatcher.account(0);
-            connection.output().clear();
+fn overloaded_node_rejects_only_linearizable_reads() {
+    let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
+    let mut connection = connection_within(10, &budget);
+    budget.set_reads_max(0);
+    let (origin, key) = (protocol::Origin::NONE, Bytes::from_static(b"k"));
+    let put = Request::Put { origin, key: key.clone(), value: key.clone() };
+    let requests = [
+        put,
+        get(b"k"),
+        Request::SessionKeepAlive { session: 1 },
+        Request::Delete { origin, key: key.clone() },
+        Request::Get { consistency: Consistency::Stale, key },
+        Request::Ping,
+    ];
+    submit(&mut connection, requests);
+    let mut rejected = Vec::new();
+    while let Some((request_id, reply)) = take_reply(&mut connection) {
+        if let Response::Error(error) = reply {
+            assert!(error.retry_after_ms > Some(0), "{error:?}");
+            rejected.push((request_id, error.code));
         }
-        connection
-    };
-    let greedy: Vec<_> = (0..4).map(|_| flood(40)).collect();
-    let reads: usize = greedy.iter().map(|it| it.dispatcher.inflight.reads).sum();
-    assert!(reads < 16_000 && reads * size_of::<Read>() < 2 << 20, "{reads}");
-    assert_eq!(flood(1).dispatcher.inflight.reads, 100);
+    }
+    let busy = ErrorCode::TooManyRequests;
+    assert_eq!(rejected, [(2, busy)]);
+    assert_eq!(connection.dispatcher.inflight.requests, 3);
+}
+
+#[test]
+fn read_only_transaction_goes_through_the_log_while_the_read_queue_is_full() {
+    for is_full in [false, true] {
+        let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
+        let mut connection = connection_within(10, &budget);
+        begin_history(&connection.dispatcher);
+        if is_full {
+            budget.set_reads_max(0);
+        }
+        let (origin, operations) = (protocol::Origin::NONE, vec![protocol::Operation::get("k")]);
+        submit(&mut connection, [Request::Transaction { origin, operations }]);
+        let mut inputs = Vec::new();
+        connection.dispatcher.service.inbox.take(&mut inputs);
+        assert!(
+            matches!(
+                (is_full, &inputs[..]),
+                (false, [Input::Read(_)]) | (true, [Input::Propose(_)])
+            ),
+            "{is_full}: {inputs:?}"
+        );
+    }
 }
 
 /// Regression test: waiting lock acquires filled the connection's limit on requests in flight, so
@@ -376,6 +409,27 @@ fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     confirm(&mut connection.dispatcher);
     assert!(connection.work() && connection.output().is_empty());
     assert_eq!(connection.dispatcher.service.clients.watches.stat().value, 1);
+}
+
+/// Regression test: watch progress requests counted as load on the node even while a slow client
+/// delayed them. The node then rejected the reads of all other clients.
+#[test]
+fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
+    let service = node_after([(b"k".to_vec(), Vec::new())]);
+    let mut connection = service.open(Caller::Nobody, OutputQueue::default());
+    begin_history(&connection);
+    change(&connection, b"a", 30_000);
+    connection
+        .submit(1, Op::Watch(Watch::after(protocol::KeyRange::all(), 2), WatchPolicy::Native))
+        .unwrap();
+    for id in 2..12 {
+        connection.submit(id, Op::Progress(WatchPolicy::Native)).unwrap();
+    }
+    connection.process();
+    confirm(&mut connection);
+    connection.process();
+    connection.account(0);
+    assert_eq!((connection.requests(), service.budget.reads()), (10, 0));
 }
 
 /// Regression test: a cluster that znodes had filled refused new sessions, so no client could

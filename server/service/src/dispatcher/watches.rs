@@ -83,7 +83,7 @@ impl<S: ReplySink> Dispatcher<S> {
             // The revision is public, like the one in every reply, so no permission is needed.
             return self.begin_barrier(self.service.revision(), pending);
         }
-        if let Err(error) = self.admit() {
+        if let Err(error) = self.admit(false) {
             return self.fail(pending, error);
         }
         let reply_to = self.register(Slot::Progress(pending));

@@ -113,6 +113,10 @@ pub struct Budget {
     reclaim: Reclaim,
     /// The unanswered requests.
     requests: AtomicU64,
+    /// How many of the unanswered requests are reads that wait for the replica.
+    reads: AtomicU64,
+    /// The limit on `reads`, set by [`admission`](super::admission).
+    reads_max: AtomicU64,
 }
 
 impl Budget {
@@ -132,6 +136,8 @@ impl Budget {
             heavy: Default::default(),
             reclaim: Reclaim::default(),
             requests: 0.into(),
+            reads: 0.into(),
+            reads_max: u64::MAX.into(),
         }
     }
 
@@ -173,6 +179,22 @@ impl Budget {
     /// Returns the number of unanswered requests.
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of reads that wait for the replica. Reads blocked by a slow client do not
+    /// count.
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+
+    /// Returns the limit on waiting reads.
+    pub fn reads_max(&self) -> u64 {
+        self.reads_max.load(Ordering::Relaxed)
+    }
+
+    /// Sets the limit on waiting reads.
+    pub fn set_reads_max(&self, reads_max: u64) {
+        self.reads_max.store(reads_max, Ordering::Relaxed);
     }
 
     /// Returns the part of a pool that any holder may use. The rest is reserved for small ones.
@@ -290,6 +312,7 @@ pub struct BudgetShare {
     pub(crate) memory: Reservation,
     pub(crate) queued: QueuedCharge,
     requests: u64,
+    reads: u64,
 }
 
 impl BudgetShare {
@@ -297,18 +320,27 @@ impl BudgetShare {
     pub fn new(holder: Arc<Holder>) -> BudgetShare {
         let budget = Arc::clone(&holder.budget);
         let (memory, queued) = (Reservation::of(holder), QueuedCharge::default());
-        BudgetShare { budget, memory, queued, requests: 0 }
+        BudgetShare { budget, memory, queued, requests: 0, reads: 0 }
     }
 
-    /// Reports this connection's unanswered `requests` to the node's budget.
+    /// Reports this connection's unanswered `requests` to the node's budget, and how many of them
+    /// are `reads` that wait for the replica.
     #[inline]
-    pub fn count(&mut self, requests: usize) {
+    pub fn count(&mut self, requests: usize, reads: usize) {
         count(&self.budget.requests, &mut self.requests, requests as u64);
+        count(&self.budget.reads, &mut self.reads, reads as u64);
     }
 
     /// See [`Budget::requests`].
     pub fn node_requests(&self) -> u64 {
         self.budget.requests()
+    }
+
+    /// Returns whether the node has reached its limit on waiting reads, of which this connection
+    /// now has `reads`.
+    #[inline]
+    pub fn is_queue_full(&self, reads: usize) -> bool {
+        self.budget.reads().saturating_sub(self.reads) + reads as u64 >= self.budget.reads_max()
     }
 
     /// See [`Reservation::room`].
@@ -325,7 +357,7 @@ impl BudgetShare {
 
 impl Drop for BudgetShare {
     fn drop(&mut self) {
-        self.count(0);
+        self.count(0, 0);
         self.queued.take_over(&mut self.memory);
     }
 }

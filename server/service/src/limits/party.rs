@@ -1,4 +1,4 @@
-//! The one definition of a client, by which memory and the write queue are shared.
+//! The one definition of a client, by which memory, the read queue and the write queue are shared.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;

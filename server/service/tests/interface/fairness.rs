@@ -1,7 +1,8 @@
 //! Quiet clients beside bulk writers. The tests count commands, so they do not depend on speed.
 
 use protocol::{
-    Certainty, Condition, Error, Operation, Origin, Property, Relation, Request, Response,
+    Certainty, Condition, Error, ErrorCode, Operation, Origin, Property, Relation, Request,
+    Response,
 };
 use service::Output;
 use service::budget::Pool;
@@ -97,6 +98,29 @@ fn connection_without_a_competitor_is_not_limited() {
     run(&mut cluster, 50);
     let mut quiet = pipeline(&cluster, leader, 1, 100);
     assert_eq!(results(&mut cluster, &mut quiet, 1), [Ok(before + 501)]);
+}
+
+/// Regression test: at the limit on waiting requests, the node rejected every client.
+#[test]
+fn full_queue_rejects_only_the_connections_that_have_used_their_share() {
+    let mut cluster = start(3);
+    cluster.budget(1).set_reads_max(100);
+    let mut clients = [150, 150, 1].map(|depth| {
+        let mut client = Client::of(&cluster, 1);
+        for _ in 0..depth {
+            client.submit(get("key"));
+        }
+        client.dispatcher.process();
+        client.dispatcher.account(0);
+        (client, depth)
+    });
+    let accepted = clients.each_mut().map(|(client, depth)| {
+        let replies = (0..*depth).map(|_| client.reply(&mut cluster));
+        replies
+            .filter(|it| it.as_ref().err().is_none_or(|it| it.code != ErrorCode::TooManyRequests))
+            .count()
+    });
+    assert_eq!(accepted, [100, 50, 1]);
 }
 
 /// Regression test: a client that wrote and disconnected in a loop filled the replica's queue

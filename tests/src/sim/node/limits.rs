@@ -1,9 +1,10 @@
 //! The limits of a process, and the periodic rules that production runs around its replica: request
-//! holding and the review of client memory.
+//! holding, admission control and the review of client memory.
 
 use raft::Micros;
 use replica::{MemoryLimits, Outbox, Replica};
 use service::Service;
+use service::admission::Admission;
 use service::budget::{Budget, REVIEW_INTERVAL};
 use service::inbox::{Batching, Kinds};
 
@@ -25,6 +26,7 @@ pub(super) struct Sizes {
 #[derive(Debug, Default)]
 pub(super) struct Controls {
     batching: Batching,
+    admission: Admission,
     review_at: Micros,
 }
 
@@ -59,6 +61,9 @@ impl Controls {
             // The few clients of a run rarely reach the threshold of production.
             controls.batching = Batching::new(variant % 4);
         }
+        if plan.has_overload {
+            controls.admission = Admission::new(16);
+        }
         controls
     }
 
@@ -71,12 +76,13 @@ impl Controls {
         replica: &Replica<Power, impl Outbox>,
         service: &Service,
     ) -> bool {
-        let budget = service.budget();
+        let (budget, counters) = service.load();
         self.batching.update(now, taken, Kinds::in_flight(replica), budget.requests());
         service.inbox().hold(self.batching.held());
         if now >= self.review_at {
             self.review_at =
                 Micros(now.0 + u64::try_from(REVIEW_INTERVAL.as_micros()).unwrap_or(0));
+            self.admission.tick(now, budget, counters);
             budget.review();
         }
         self.batching.held() != Kinds::default()

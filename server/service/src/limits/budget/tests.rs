@@ -213,11 +213,16 @@ fn list_has_the_heaviest_client_by_each_recent_measure() {
 }
 
 #[test]
-fn requests_of_a_closed_connection_are_not_counted() {
+fn requests_blocked_by_their_client_do_not_fill_the_queue() {
     let budget = budget();
-    let mut share = BudgetShare::new(budget.holder(Source::default(), false));
-    share.count(1_016);
-    assert_eq!(budget.requests(), 1_016);
-    drop(share);
+    let share = || BudgetShare::new(budget.holder(Source::default(), false));
+    let (mut first, second) = (share(), share());
+    first.count(1_016, 9);
+    assert_eq!((budget.requests(), budget.reads()), (1_016, 9));
+    assert!(!second.is_queue_full(1_000_000));
+    budget.set_reads_max(10);
+    assert!(!second.is_queue_full(0) && second.is_queue_full(1));
+    assert!(!first.is_queue_full(9) && first.is_queue_full(10));
+    drop(first);
     assert_eq!(budget.requests(), 0);
 }

@@ -222,6 +222,23 @@ impl Requests {
         done.chain(failed).collect()
     }
 
+    /// Returns how many reads of keys or locks have completed, successfully or not. Reads rejected
+    /// for overload do not count.
+    pub(crate) fn reads_answered(&self) -> u64 {
+        let codes = ErrorCode::all().count() + 1;
+        let overload_column = column_of(ErrorCode::TooManyRequests);
+        let is_read = |(_, (_, _, class)): &(usize, &(u8, &str, Option<LatencyClass>))| {
+            *class == Some(LatencyClass::Read)
+        };
+        let counts = KINDS.iter().enumerate().filter(is_read).flat_map(|(at, (kind, ..))| {
+            let failed = self.failed.iter().skip(at * codes).take(codes).enumerate();
+            let failed =
+                failed.filter_map(move |(code, count)| (code != overload_column).then_some(count));
+            failed.chain(self.shards.iter().map(|shard| &shard.done[usize::from(*kind)]))
+        });
+        counts.map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
     /// Returns the latency histogram of the successful requests in `class`.
     pub fn latencies(&self, class: LatencyClass) -> Latencies {
         let (mut counts, mut sum_us) = ([0; Latencies::BUCKETS], 0);
@@ -276,6 +293,9 @@ mod tests {
                 ("unknown", "other", 1)
             ]
         );
+        requests.done(1, kind::GET, Micros(0));
+        requests.failed(kind::GET, ErrorCode::TooManyRequests);
+        assert_eq!(requests.reads_answered(), 1);
         let latencies = requests.latencies(LatencyClass::Write);
         assert_eq!((latencies.count(), latencies.sum_us()), (20, 20_000));
     }
