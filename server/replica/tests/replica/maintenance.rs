@@ -9,8 +9,11 @@ use state::{Command, Origin, Outcome, SUPPORTED_LEVEL, State, encode_operations}
 use crate::cluster::Cluster;
 
 /// Returns an idle cluster whose disks take no time, and its leader.
-fn settled() -> (Cluster, u64) {
-    let (mut cluster, leader) = Cluster::led_with(|settings| settings.tuning.turn_keys = 8);
+fn settled(checkpoint_interval_bytes: u64) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led_with(|settings| {
+        settings.tuning.turn_keys = 8;
+        settings.checkpoint_interval_bytes = checkpoint_interval_bytes;
+    });
     cluster.await_state(leader, |state| state.level() == SUPPORTED_LEVEL);
     let (write_us, read_us, sync_us, other_us) = (0..=0, 0..=0, 0..=0, 0..=0);
     let faults = SimFaults { write_us, read_us, sync_us, other_us, ..SimFaults::none() };
@@ -31,7 +34,7 @@ fn turns_without_tick(cluster: &mut Cluster, count: usize) -> usize {
 
 #[test]
 fn puts_and_reads_through_any_node_run_no_maintenance() {
-    let (mut cluster, leader) = settled();
+    let (mut cluster, leader) = settled(1 << 30);
     cluster.relay();
     let revision = cluster.read(leader, State::revision);
     for id in 1..=3 {
@@ -45,7 +48,7 @@ fn puts_and_reads_through_any_node_run_no_maintenance() {
 
 #[test]
 fn other_input_runs_the_maintenance_once() {
-    let (mut cluster, leader) = settled();
+    let (mut cluster, leader) = settled(1 << 30);
     cluster.push(leader, Input::JobFinished);
     assert_eq!(turns_without_tick(&mut cluster, 5), 1);
 }
@@ -53,7 +56,7 @@ fn other_input_runs_the_maintenance_once() {
 #[test]
 fn purge_begins_without_a_tick() {
     const KEYS: u64 = 500;
-    let (mut cluster, leader) = settled();
+    let (mut cluster, leader) = settled(1 << 30);
     let puts: Vec<_> = (0..KEYS).map(|number| Operation::put(format!("{number}"), "")).collect();
     cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
     cluster.advance(500);
@@ -67,7 +70,7 @@ fn purge_begins_without_a_tick() {
 
 #[test]
 fn log_gets_new_files_without_a_tick() {
-    let (mut cluster, leader) = settled();
+    let (mut cluster, leader) = settled(1 << 30);
     let (slots, revision) = {
         let node = cluster.node(leader);
         (node.engine().status().slots as u64, node.state().read().revision())
@@ -80,4 +83,23 @@ fn log_gets_new_files_without_a_tick() {
         turns_without_tick(&mut cluster, 8);
     }
     assert_eq!(cluster.read(leader, State::revision), revision + count);
+}
+
+#[test]
+fn checkpoint_completes_without_a_tick_and_then_runs_the_maintenance() {
+    let (mut cluster, leader) = settled(64 << 10);
+    let newest = |it: &mut Cluster| it.node(leader).engine().checkpoints().first().map(|it| it.at);
+    let before = newest(&mut cluster);
+    let put = Command::Put { key: "key".into(), value: vec![7; 100 << 10].into() };
+    for _ in 0..3 {
+        cluster.propose(leader, Origin::NONE, &put);
+        turns_without_tick(&mut cluster, 8);
+    }
+    cluster.push(leader, Input::JobFinished);
+    let is_durable = |_| {
+        turns_without_tick(&mut cluster, 1);
+        newest(&mut cluster) > before
+    };
+    assert!((0..100).any(is_durable));
+    assert_eq!(turns_without_tick(&mut cluster, 1), 1);
 }

@@ -460,6 +460,8 @@ fn failing_condition_is_decided_while_other_keys_are_written_without_a_pause() {
 #[test]
 fn sequential_key_obeys_the_quota_on_the_name_that_it_gets() {
     let cluster = &mut Cluster::start(3);
+    // While a new leader's own entries are unapplied, it cannot predict the next revision.
+    (0..100).for_each(|_| cluster.step());
     let revision = execute(cluster, [put("start", 0)]);
     let closed = state::sequential_key(b"t/", revision + 3);
     let scope = QuotaScope::Prefix(closed.into());
