@@ -130,6 +130,9 @@ impl<D: Disk> Disk for Limited<D> {
         out.append(&mut self.rejected);
         let before = out.len();
         self.disk.poll(out);
+        if out.len() == before {
+            return;
+        }
         out.extract_if(before.., |completion| self.suspends(completion)).for_each(drop);
         for completion in &out[before..] {
             if let Ok(Done::Opened { file, bytes }) = completion.result {

@@ -125,9 +125,11 @@ impl Applier {
         self.has_replayed || self.budget.is_spent() || self.turn_bytes >= self.turn_bytes_max
     }
 
-    /// Queues committed entries. Returns the last index in the queue, if it is not empty.
-    pub(crate) fn enqueue(&mut self, batches: impl Iterator<Item = Batch>) -> Option<LogIndex> {
-        self.committed.extend(batches);
+    /// Takes committed entries. Returns the last index in the queue, if it is not empty.
+    pub(crate) fn enqueue(&mut self, batches: &mut Vec<Batch>) -> Option<LogIndex> {
+        for batch in batches.drain(..) {
+            self.committed.push_back(batch);
+        }
         self.committed.back().map(Batch::last)
     }
 
@@ -269,7 +271,7 @@ mod tests {
     fn turn_stops_at_its_byte_limit() {
         let mut applier = Applier::new(entry(0), LogIndex(0), &Tuning::default());
         assert_eq!(
-            applier.enqueue((1..=3).map(|index| batch(index, 600 << 10))),
+            applier.enqueue(&mut (1..=3).map(|index| batch(index, 600 << 10)).collect()),
             Some(LogIndex(3))
         );
         while let Some(batch) = applier.next_batch() {

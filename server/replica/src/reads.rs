@@ -146,6 +146,9 @@ impl Reads {
         applied: LogIndex,
         deadlines: &mut Deadlines,
     ) {
+        if self.indexed.is_empty() && self.failed.is_empty() {
+            return;
+        }
         for (reader, confirmed) in self.served(applied) {
             let answer = match reader {
                 Reader::State(reply_to) => {

@@ -343,8 +343,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Whether shutdown is complete: all queued writes are durable, or are stuck on a full disk.
     pub fn is_stopped(&self) -> bool {
-        let is_settled = self.engine.is_idle() || self.engine.is_stuck();
-        self.stop == Stop::Settling && is_settled && !self.values.has_fetches()
+        self.stop == Stop::Settling
+            && (self.engine.is_idle() || self.engine.is_stuck())
+            && !self.values.has_fetches()
     }
 
     /// Returns an error if the replica stopped because of its state or data.

@@ -145,9 +145,11 @@ impl Metadata {
 
     /// Returns whether any alarm is active.
     pub fn has_alarm(&self) -> bool {
-        [MetadataKind::NoSpaceAlarm, MetadataKind::CorruptAlarm]
-            .into_iter()
-            .any(|kind| self.of_kind(kind).next().is_some())
+        let is_alarm =
+            |kind| matches!(kind, MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm);
+        // The two kinds are adjacent, so one search finds either.
+        let first = MetadataKey { kind: MetadataKind::NoSpaceAlarm, node: 0 };
+        self.0.range(first..).next().is_some_and(|(key, _)| is_alarm(key.kind))
     }
 
     pub(crate) fn len(&self) -> usize {

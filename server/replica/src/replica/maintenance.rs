@@ -32,14 +32,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             || self.checkpointer.is_busy(&self.engine, self.now)
             || self.engine.is_cleaning_busy()
             || self.snapshots.is_busy(&self.engine);
+        if is_busy {
+            return self.now;
+        }
         let deadlines = [
-            is_busy.then_some(self.now),
             self.key_expiry.next_due(),
             self.snapshots.next_due(),
             self.replays.next_due(),
             self.compactor.next_due(),
         ];
-        deadlines.into_iter().flatten().fold(self.clock.next_tick(), Micros::min)
+        deadlines.iter().fold(self.clock.next_tick(), |due, it| it.map_or(due, |it| it.min(due)))
     }
 
     /// Runs the tick if it is due, and one step of all other background work.

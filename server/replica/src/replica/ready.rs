@@ -33,7 +33,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 let message = PeerMessage::Raft(envelope.message);
                 self.out.send(envelope.to, envelope.link, envelope.lane, message);
             }
-            if let Some(last) = self.applier.enqueue(ready.committed.drain(..)) {
+            if let Some(last) = self.applier.enqueue(&mut ready.committed) {
                 self.stage_times.committed(last, self.now);
             }
             if !self.applier.is_replaying() {
