@@ -143,6 +143,20 @@ fn sparsest_segment_is_evicted_first_and_loaded_again() {
 }
 
 #[test]
+fn completion_of_a_load_starts_the_next_in_a_foreground_turn() {
+    let (mut world, values) = written();
+    resize(&mut world, 0, &values);
+    assert!(cached_count(&mut world, &values) < values.len() / 2);
+    world.engine().resize_caches(PLENTY, &|_| SLOT_BYTES);
+    world.turn_now().unwrap();
+    while let Some(due_us) = world.disk.next_due() {
+        world.disk.advance(due_us);
+        world.engine().turn_foreground(due_us, &mut Vec::new()).unwrap();
+    }
+    assert_eq!(cached_count(&mut world, &values), values.len());
+}
+
+#[test]
 fn cache_shrinks_and_grows_with_the_store() {
     let (mut world, values) = written();
     let full = segment_bytes(&mut world);

@@ -87,19 +87,16 @@ fn log_gets_new_files_without_a_tick() {
 
 #[test]
 fn checkpoint_completes_without_a_tick_and_then_runs_the_maintenance() {
-    let (mut cluster, leader) = settled(64 << 10);
+    let (mut cluster, leader) = settled(32 << 10);
     let newest = |it: &mut Cluster| it.node(leader).engine().checkpoints().first().map(|it| it.at);
     let before = newest(&mut cluster);
     let put = Command::Put { key: "key".into(), value: vec![7; 100 << 10].into() };
-    for _ in 0..3 {
-        cluster.propose(leader, Origin::NONE, &put);
-        turns_without_tick(&mut cluster, 8);
-    }
-    cluster.push(leader, Input::JobFinished);
+    cluster.propose(leader, Origin::NONE, &put);
     let is_durable = |_| {
         turns_without_tick(&mut cluster, 1);
         newest(&mut cluster) > before
     };
     assert!((0..100).any(is_durable));
-    assert_eq!(turns_without_tick(&mut cluster, 1), 1);
+    turns_without_tick(&mut cluster, 1);
+    assert!(cluster.node(leader).has_maintained());
 }
