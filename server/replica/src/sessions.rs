@@ -3,10 +3,10 @@
 //! Deadlines are not replicated. When one passes, the leader proposes a command that names the
 //! exact session or acquire (pitfall P42). The deadline takes effect when that command is applied.
 //!
-//! Deadlines use a private clock that advances by at most [`PAUSE_US_MAX`] per tick. A process
-//! pause therefore delays them instead of expiring every session. The TTLs of sessions and leases
-//! also pause while the leader cannot commit or confirm a renewal. A deadline is only ever
-//! postponed, so no client can believe in a session that has expired.
+//! Deadlines use a private clock that advances by at most [`PAUSE_US_MAX`] per tick, or by two
+//! ticks if that is more. A process pause therefore delays them instead of expiring every session.
+//! The TTLs of sessions and leases also pause while the leader cannot commit or confirm a renewal.
+//! A deadline is only ever postponed, so no client can believe in a session that has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +75,7 @@ struct SessionDeadline {
 /// The deadlines of sessions and queued acquires. Empty on followers.
 #[derive(Debug, Default)]
 pub(crate) struct Deadlines {
+    tick: Micros,
     clock_us: u64,
     last_tick: Option<Micros>,
     /// The part of `clock_us` that does not count against sessions and leases.
@@ -95,10 +96,15 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
+    /// Creates the deadlines of a node whose ticks are `tick` apart.
+    pub(crate) fn new(tick: Micros) -> Deadlines {
+        Deadlines { tick, ..Deadlines::default() }
+    }
+
     /// Discards all deadlines, when leadership ends.
     pub(crate) fn clear(&mut self) {
         let Deadlines { lease_counters, available_at, .. } = *self;
-        *self = Deadlines { available_at, lease_counters, ..Deadlines::default() };
+        *self = Deadlines { available_at, lease_counters, ..Deadlines::new(self.tick) };
     }
 
     /// Gives each session its full TTL when this node becomes leader. `sessions` yields (ID,
@@ -154,7 +160,7 @@ impl Deadlines {
     }
 
     fn step_us(&self, now: Micros) -> u64 {
-        self.last_tick.map_or(0, |last| now.since(last)).min(PAUSE_US_MAX)
+        self.last_tick.map_or(0, |last| now.since(last)).min(PAUSE_US_MAX.max(2 * self.tick.0))
     }
 
     fn open(&mut self, from_us: u64, session: u64, generation: u64, ttl_ms: u64) {
@@ -430,6 +436,16 @@ mod tests {
         assert_eq!(run(&mut deadlines, 0, 990_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 1_000_000, 1_500_000), [1]);
         assert_eq!(deadlines.keep_alive(Micros(1_500_000), Renewal::regular(1)), None);
+    }
+
+    /// Regression: each tick counted for at most 100 ms, so long ticks stretched every TTL.
+    #[test]
+    fn session_expires_on_time_with_long_ticks() {
+        let mut deadlines = Deadlines::new(Micros(500_000));
+        deadlines.clear();
+        deadlines.opened(Micros(0), 1, 1, 1000);
+        let counts = [0, 500_000, 1_000_000].map(|now_us| expired(&mut deadlines, now_us).len());
+        assert_eq!(counts, [0, 0, 1]);
     }
 
     #[test]

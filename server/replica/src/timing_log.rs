@@ -16,11 +16,17 @@ enum Change {
 /// Remembers what has been logged.
 #[derive(Debug, Default)]
 pub(crate) struct TimingLog {
+    tick: Micros,
     election_timeout: Option<Micros>,
     stall_warnings: RateLimiter,
 }
 
 impl TimingLog {
+    /// Creates the log of a node whose ticks are `tick` apart.
+    pub(crate) fn new(tick: Micros) -> TimingLog {
+        TimingLog { tick, ..TimingLog::default() }
+    }
+
     /// Logs the changes since the previous tick.
     pub(crate) fn tick(&mut self, raft: &Raft, now: Micros) {
         for change in self.changes(raft.election_timeout(), raft.disk_stall(), now) {
@@ -47,8 +53,9 @@ impl TimingLog {
         now: Micros,
     ) -> impl Iterator<Item = Change> + use<> {
         let previous = self.election_timeout.replace(timeout).unwrap_or(timeout);
-        let is_stalled =
-            stall.0 >= WRITE_LAG.base_us && self.stall_warnings.try_acquire(now).is_some();
+        // Raft counts a whole tick for a write that began just before the tick.
+        let is_stalled = stall.since(self.tick) >= WRITE_LAG.base_us
+            && self.stall_warnings.try_acquire(now).is_some();
         let changes = [
             (timeout > previous).then_some(Change::TimeoutRaised(timeout)),
             (timeout < previous).then_some(Change::TimeoutLowered(timeout)),
@@ -71,6 +78,13 @@ mod tests {
             log.changes(Micros(9), now, now).eq([Change::DiskStalled(now)])
         };
         assert_eq!((0..25).filter(is_reported).collect::<Vec<_>>(), [1, 11, 21]);
+    }
+
+    /// Regression: with long ticks, every write that was in flight at a tick was reported.
+    #[test]
+    fn write_that_spans_one_tick_is_no_stall() {
+        let second = Micros(1_000_000);
+        assert_eq!(TimingLog::new(second).changes(Micros(9), second, second).count(), 0);
     }
 
     #[test]
