@@ -144,9 +144,12 @@ fn sparsest_segment_is_evicted_first_and_loaded_again() {
 
 #[test]
 fn completion_of_a_load_starts_the_next_in_a_foreground_turn() {
-    let (mut world, values) = written();
+    let (mut world, mut values) = written();
+    // The open segment cannot be loaded.
+    let open = values[values.len() - 1].0.location.slot();
+    values.retain(|(wanted, _)| wanted.location.slot() != open);
     resize(&mut world, 0, &values);
-    assert!(cached_count(&mut world, &values) < values.len() / 2);
+    assert_eq!(cached_count(&mut world, &values), 0);
     world.engine().resize_caches(PLENTY, &|_| SLOT_BYTES);
     world.turn_now().unwrap();
     while let Some(due_us) = world.disk.next_due() {
