@@ -195,17 +195,16 @@ pub(super) async fn write_parts(
     write: &mut (impl AsyncWrite + Unpin),
     parts: &mut Vec<Bytes>,
 ) -> io::Result<()> {
-    {
-        let slices = parts.iter().map(|part| IoSlice::new(part));
-        let mut slices: SmallVec<[IoSlice<'_>; 8]> = slices.collect();
-        let mut unwritten = &mut slices[..];
-        while !unwritten.is_empty() {
-            match write.write_vectored(unwritten).await? {
-                0 => return Err(io::ErrorKind::WriteZero.into()),
-                bytes => IoSlice::advance_slices(&mut unwritten, bytes),
-            }
+    let slices = parts.iter().map(|part| IoSlice::new(part));
+    let mut slices: SmallVec<[IoSlice<'_>; 8]> = slices.collect();
+    let mut unwritten = &mut slices[..];
+    while !unwritten.is_empty() {
+        match write.write_vectored(unwritten).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            bytes => IoSlice::advance_slices(&mut unwritten, bytes),
         }
     }
+    drop(slices);
     parts.clear();
     write.flush().await
 }
