@@ -22,7 +22,7 @@ use crate::core::{Core, SessionKey, Target, reads_state, stand_in};
 use crate::driver::Driver;
 use crate::login::ReloadableLogin;
 use crate::options::{ClientOptions, ReadFrom};
-use crate::shared::{Reply, Shared, Submission, Timeout, Treatment, closed};
+use crate::shared::{CallKind, Reply, Shared, Submission, Timeout, closed};
 use crate::tls::Tls;
 use crate::{Error, Result};
 
@@ -445,8 +445,8 @@ impl Client {
     /// Sends a raw protocol request to the node at `endpoint` (`host:port`), without retries.
     pub async fn call_endpoint(&self, endpoint: &str, request: Request) -> Result<Response> {
         let target = Target::Endpoint(endpoint.to_owned());
-        let (session, timeout, treatment) = (None, self.timeout, Treatment::Usual);
-        self.shared().call(Submission { request, session, target, timeout, treatment }).await
+        let (session, timeout, kind) = (None, self.timeout, CallKind::Regular);
+        self.shared().call(Submission { request, session, target, timeout, kind }).await
     }
 
     #[inline]
@@ -465,7 +465,7 @@ impl Client {
             session,
             target: Target::Leader,
             timeout,
-            treatment: Treatment::Usual,
+            kind: CallKind::Regular,
         })
     }
 
@@ -501,9 +501,9 @@ impl Client {
 
     /// Like [`Client::write`], for a transaction that appends records.
     pub(crate) fn write_append(&self, request: Request) -> Reply<'_> {
-        let (session, timeout, treatment) = (self.session, self.timeout, Treatment::Append);
+        let (session, timeout, kind) = (self.session, self.timeout, CallKind::Append);
         let target = Target::Leader;
-        self.shared().call(Submission { request, session, target, timeout, treatment })
+        self.shared().call(Submission { request, session, target, timeout, kind })
     }
 
     /// Sends a request for a log. A write is sent in this client's session if it has one.
@@ -517,8 +517,8 @@ impl Client {
         if matches!(&log, LogRequest::Read(read) if read.wait) {
             timeout.duration = timeout.duration.saturating_add(LONG_POLL_MAX);
         }
-        let (request, treatment) = (stand_in(&log), Treatment::Log(Box::new(log)));
-        shared.call(Submission { request, session, target: Target::Leader, timeout, treatment })
+        let (request, kind) = (stand_in(&log), CallKind::Log(Box::new(log)));
+        shared.call(Submission { request, session, target: Target::Leader, timeout, kind })
     }
 }
 

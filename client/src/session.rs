@@ -19,7 +19,7 @@ use crate::client::{Client, CompareAndSetReply, DeleteReply, KeptCall, unexpecte
 use crate::clock::within;
 use crate::core::{SessionKey, Target};
 use crate::session_state::SessionState;
-use crate::shared::{Reply, Submission, Timeout, Treatment};
+use crate::shared::{CallKind, Reply, Submission, Timeout};
 use crate::{Error, Result};
 
 pub(crate) mod lock;
@@ -278,7 +278,7 @@ impl Session {
     pub(crate) fn keep_urgent_call(&self, request: Request) -> KeptCall {
         let (client, session) = (self.inner.client.clone(), Some(self.inner.key));
         let (target, timeout) = (Target::Leader, Timeout::NONE);
-        let call = Submission { request, session, target, timeout, treatment: Treatment::Urgent };
+        let call = Submission { request, session, target, timeout, kind: CallKind::Urgent };
         AssertUnwindSafe(Box::pin(async move { client.shared().call(call).await }))
     }
 

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::batch::{BatchId, Batches};
 pub(crate) use self::reply::Reply;
 use self::room::Room;
-pub(crate) use self::room::{Submission, Treatment};
+pub(crate) use self::room::{CallKind, Submission};
 use crate::clock::{Clock, micros_of};
 use crate::core::{
     Core, EXTENSION_US_MAX, IdMap, Micros, Output, SessionKey, Ticket, WatchId, WatchOutput,

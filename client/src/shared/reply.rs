@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use protocol::{Certainty, Expect, LogRequest, Request, Response, Tally};
 
-use super::room::{Place, Submission, Treatment, WaitingCall};
+use super::room::{CallKind, Place, Submission, WaitingCall};
 use super::{Phase, Shared, State, Timeout, Waiter, closed};
 use crate::clock::within;
 use crate::core::{Call, CallOptions, Micros, Ticket, is_control};
@@ -60,11 +60,11 @@ impl Shared {
     /// Returns how much of the queue a call occupies, in bytes. A call that exceeds the whole queue
     /// runs alone.
     fn queue_bytes(&self, call: &Submission) -> u32 {
-        if matches!(call.treatment, Treatment::Urgent) || is_control(&call.request) {
+        if matches!(call.kind, CallKind::Urgent) || is_control(&call.request) {
             return 0;
         }
         let mut bytes = CALL_OVERHEAD_BYTES + payload_bytes(&call.request);
-        if let Treatment::Log(log) = &call.treatment {
+        if let CallKind::Log(log) = &call.kind {
             if let LogRequest::Write(write) = &**log {
                 bytes += write.batch_bytes() + Tally::of(&write.operations).bytes;
             } else if matches!(&**log, LogRequest::Read(read) if read.wait) {
@@ -81,14 +81,14 @@ impl State {
     #[inline]
     pub(super) fn submit(&mut self, now: Micros, call: WaitingCall) -> Ticket {
         let WaitingCall { submission, bytes, began, waker } = call;
-        let Submission { request, session, target, timeout, treatment } = submission;
+        let Submission { request, session, target, timeout, kind } = submission;
         let is_control =
-            matches!(treatment, Treatment::Urgent) && payload_bytes(&request) <= CONTROL_BYTES_MAX;
-        let (adapts, is_append) = (timeout.adapts, matches!(treatment, Treatment::Append));
+            matches!(kind, CallKind::Urgent) && payload_bytes(&request) <= CONTROL_BYTES_MAX;
+        let (adapts, is_append) = (timeout.adapts, matches!(kind, CallKind::Append));
         let options = CallOptions { submitted_at: began, adapts, is_control, is_append };
         let call = Call { request, session, target, deadline: timeout.deadline(began) };
         let ticket = self.core.submit_unsent(now, call, options);
-        if let Treatment::Log(log) = treatment {
+        if let CallKind::Log(log) = kind {
             self.core.attach_log(ticket, log);
         }
         self.room.free_bytes -= bytes;

@@ -17,17 +17,17 @@ pub(crate) struct Submission {
     pub(crate) session: Option<SessionKey>,
     pub(crate) target: Target,
     pub(crate) timeout: Timeout,
-    pub(crate) treatment: Treatment,
+    pub(crate) kind: CallKind,
 }
 
-/// How a request is sent, where its type does not say so.
-pub(crate) enum Treatment {
-    Usual,
-    /// The request should not wait behind other data, like those for sessions and locks.
+/// How a call is queued and sent, if the type of its request does not determine that.
+pub(crate) enum CallKind {
+    Regular,
+    /// The request bypasses the queue of data requests, as session and lock requests do.
     Urgent,
     /// The request is a transaction that appends records.
     Append,
-    /// The request stands in for this request for a log.
+    /// The call sends this log request. Its `Submission::request` is only a placeholder.
     Log(Box<LogRequest>),
 }
 

@@ -40,15 +40,15 @@ pub struct Args {
 
 /// Runs `holdfast compact`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let (readers, revision, watch_from) = block_on(async {
+    let (readers, revision, feed_revision) = block_on(async {
         let client = args.connect.cluster()?.client;
         // The compaction frees space, so it must not depend on the success of the read.
         let (readers, revision) =
             tokio::join!(biased; client.readers(), client.compact(args.revision));
         let revision = revision?;
         // The node that reports the statistic may not have applied the compaction yet.
-        let watch_from = oldest_watch_revision(&client).await.unwrap_or(revision);
-        Ok((readers, revision, watch_from.max(args.revision).min(revision)))
+        let feed_revision = oldest_watch_revision(&client).await.unwrap_or(revision);
+        Ok((readers, revision, feed_revision.max(args.revision).min(revision)))
     })?;
     match readers {
         Ok(readers) => {
@@ -62,12 +62,12 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     }
     let mut output = Output::stdout();
     match args.output.format {
-        Format::Plain if watch_from < revision => output.line(&format!(
-            "revision {watch_from} for watches; reads at past revisions start at {revision}"
+        Format::Plain if feed_revision < revision => output.line(&format!(
+            "revision {feed_revision} for watches; reads at past revisions start at {revision}"
         ))?,
         Format::Plain => output.line(&format!("revision {revision}"))?,
         Format::Json => {
-            output.json(&json!({ "revision": revision, "feed_revision": watch_from }))?
+            output.json(&json!({ "revision": revision, "feed_revision": feed_revision }))?
         }
     };
     Ok(Exit::Done)

@@ -39,7 +39,7 @@ pub(crate) struct RunWriter {
     /// The batch that the worker is encoding, and [`Engine::captures`] when it began.
     encoding: Option<(Task<Vec<EncodedRun>>, u64)>,
     /// The runs that wait for the disk, in the engine's order.
-    placing: VecDeque<Placing>,
+    pending: VecDeque<PendingRun>,
     /// Whether the next step should look for unwritten changes.
     is_due: bool,
     backlog_since: Option<Micros>,
@@ -55,8 +55,9 @@ pub(crate) struct RunWriter {
     number_max: Option<u64>,
 }
 
+/// A run that the engine has accepted, and that is not durable yet.
 #[derive(Debug)]
-struct Placing {
+struct PendingRun {
     id: u64,
     run: EncodedRun,
     /// The offset of the run in its batch of values.
@@ -107,7 +108,7 @@ impl RunWriter {
         }
         // The entries that free space must not wait for runs.
         self.number_max = None;
-        let is_waiting = !self.placing.is_empty() || self.encoding.is_some();
+        let is_waiting = !self.pending.is_empty() || self.encoding.is_some();
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(cx.now));
         if self.waiting_since.is_some_and(|since| cx.is_overdue(since, WRITE_LAG)) {
             tracing::warn!("the disk is full: this node stores no new history until it has space");
@@ -125,7 +126,7 @@ impl RunWriter {
                 self.append(cx.engine, run, captures, false);
             }
         }
-        if !self.is_due || self.placing.iter().any(|placing| !placing.is_fetched) {
+        if !self.is_due || self.pending.iter().any(|run| !run.is_fetched) {
             return;
         }
         let state = cx.state.read();
@@ -170,7 +171,7 @@ impl RunWriter {
 
     /// Whether a run from a peer waits for the disk.
     pub(crate) fn has_fetched(&self) -> bool {
-        self.placing.iter().any(|placing| placing.is_fetched)
+        self.pending.iter().any(|run| run.is_fetched)
     }
 
     /// Records that a batch of values is durable. Returns whether it holds a run.
@@ -180,7 +181,7 @@ impl RunWriter {
         id: u64,
         location: Location,
     ) -> bool {
-        let Some(placed) = self.placing.pop_front_if(|placing| placing.id == id) else {
+        let Some(placed) = self.pending.pop_front_if(|run| run.id == id) else {
             return false;
         };
         if let Some(number_max) = self.number_max.as_mut().filter(|_| !placed.is_fetched) {
@@ -199,7 +200,7 @@ impl RunWriter {
     /// Drops the runs that are not durable yet, for example because the state is replaced.
     pub(crate) fn abandon(&mut self, engine: &mut Engine<impl Disk>) {
         (self.encoding, self.number_max) = (None, None);
-        if let Some(last) = std::mem::take(&mut self.placing).back() {
+        if let Some(last) = std::mem::take(&mut self.pending).back() {
             engine.commit_history_values(last.id);
         }
     }
@@ -213,6 +214,6 @@ impl RunWriter {
     ) {
         let (batch, offset) = Runs::batch_of(&run);
         let id = engine.append_history_values(batch);
-        self.placing.push_back(Placing { id, run, offset, captures, is_fetched });
+        self.pending.push_back(PendingRun { id, run, offset, captures, is_fetched });
     }
 }

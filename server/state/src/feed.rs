@@ -263,7 +263,7 @@ fn fetch_end(history: &History, runs: &Runs) -> ChangePosition {
 
 /// Returns the position from which this node writes its own runs.
 fn local_start(history: &History, runs: &Runs) -> ChangePosition {
-    let first = history.watch_from().max(runs.discarded_below());
+    let first = history.oldest_watchable().max(runs.discarded_below());
     let in_memory = history.first_position().min(position_before(history.kept_from()));
     position_before(first).max(in_memory)
 }

@@ -224,7 +224,7 @@ impl History {
     }
 
     /// Returns the first revision that is in the window or in the feed.
-    pub(crate) fn watch_from(&self) -> u64 {
+    pub(crate) fn oldest_watchable(&self) -> u64 {
         self.kept_from.min(self.feed_from)
     }
 

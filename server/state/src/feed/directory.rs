@@ -167,7 +167,7 @@ impl Runs {
     /// takes at most `runs_max` steps.
     pub(crate) fn trim(&mut self, history: &History, runs_max: usize) {
         let feed_start = position_before(history.feed_from());
-        let start = position_before(history.watch_from());
+        let start = position_before(history.oldest_watchable());
         for _ in 0..runs_max {
             let next = self.after(self.released).next().map(|run| run.end);
             let Some(end) = next.filter(|end| *end <= feed_start) else { break };

@@ -417,7 +417,8 @@ impl State {
         }
         let oldest = history.floor();
         let leases_max = budget.left();
-        let forgotten = self.sessions.leases.forget_ended_before(history.watch_from(), leases_max);
+        let forgotten =
+            self.sessions.leases.forget_ended_before(history.oldest_watchable(), leases_max);
         budget.spend(forgotten);
         (forgotten < leases_max).then_some(Outcome::Compacted { revision: oldest })
     }
@@ -604,7 +605,7 @@ impl State {
     /// Forgets the ended leases to which the retained history no longer refers.
     pub(super) fn forget_ended_leases(&mut self) {
         if let Some(history) = &self.store.history {
-            self.sessions.leases.forget_ended_before(history.watch_from(), u64::MAX);
+            self.sessions.leases.forget_ended_before(history.oldest_watchable(), u64::MAX);
         }
     }
 

@@ -157,7 +157,7 @@ impl State {
     /// Returns the oldest revision whose changes are all retained and not hidden. The feed counts
     /// unless the caller needs the `previous` items.
     pub fn oldest_visible_change(&self, previous: bool) -> u64 {
-        let first = if previous { History::kept_from } else { History::watch_from };
+        let first = if previous { History::kept_from } else { History::oldest_watchable };
         let retained = self.store.history.as_ref().map_or(self.revision(), first);
         retained.max(self.hidden_below().unwrap_or(0))
     }

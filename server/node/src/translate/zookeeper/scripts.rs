@@ -169,7 +169,7 @@ impl Shell {
             // The name may continue on the next line.
             return None;
         }
-        let unset = Value { text: String::new(), is_partial: !has_options(name) };
+        let unset = Value { text: String::new(), is_partial: !is_passed_to_jvm(name) };
         Some(self.variables.get(name).cloned().unwrap_or(unset))
     }
 }
@@ -191,7 +191,7 @@ fn take_name<'a>(rest: &mut &'a str) -> Option<&'a str> {
 }
 
 /// Whether some way of starting the server passes this variable to its JVM.
-fn has_options(name: &str) -> bool {
+fn is_passed_to_jvm(name: &str) -> bool {
     SERVER_FLAGS.contains(&name) || jvm::VARIABLES.contains(&name) || name == DEBIAN_FLAGS
 }
 
@@ -210,7 +210,7 @@ fn objection(name: &str, value: &Value, script: &Path, file: &Path) -> Option<St
     let is_used = SERVER_FLAGS.contains(&name) && !is_debian(file);
     if is_elsewhere {
         Some(format!("{name} changes how the server starts, or which files it reads"))
-    } else if value.is_partial && has_options(name) {
+    } else if value.is_partial && is_passed_to_jvm(name) {
         Some(format!("{name} uses a variable that the scripts do not set"))
     } else if !is_used
         && name != CLIENT_FLAGS

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 
 use protocol::{Condition, Expiry, Lifetime, Property, Relation};
-use znode::{Entry, Failure, Mode, Rehearsal, Sender, Tree, Write};
+use znode::{DryRun, Entry, Failure, Mode, Sender, Tree, Write};
 
 use super::unapplied::{Span, UnappliedWrites, Writes};
 use crate::authorizer::Authorizer;
@@ -28,7 +28,7 @@ pub(super) struct Forecast<'a> {
     visits_left: Cell<u64>,
     /// The execution of the command's znode operations on the applied state. It has a failure only
     /// if that is certain.
-    rehearsal: Rehearsal,
+    dry_run: DryRun,
 }
 
 /// The applied znode tree, which notes whether the records that were read may still change.
@@ -44,11 +44,11 @@ impl<'a> Forecast<'a> {
         unapplied: &'a UnappliedWrites,
         decoded: &DecodedCommand<'_>,
     ) -> Forecast<'a> {
-        let (visits_left, rehearsal) = (Cell::new(VISITS_MAX), Rehearsal::default());
-        let mut forecast = Forecast { state, unapplied, visits_left, rehearsal };
+        let (visits_left, dry_run) = (Cell::new(VISITS_MAX), DryRun::default());
+        let mut forecast = Forecast { state, unapplied, visits_left, dry_run };
         if let Some(znode::Command::Write(writer, operations)) = decoded.command.to_tree() {
             let sender = Sender { session: writer.ticket.session, identities: writer.identities };
-            forecast.rehearsal = forecast.rehearse(sender, operations);
+            forecast.dry_run = forecast.try_operations(sender, operations);
         }
         forecast
     }
@@ -126,7 +126,7 @@ impl<'a> Forecast<'a> {
 
     /// Returns the position of a znode operation that fails, unless an earlier one does.
     pub(super) fn failing_operation(&self) -> Option<u32> {
-        self.rehearsal.failure.map(|failure| failure.operation)
+        self.dry_run.failure.map(|failure| failure.operation)
     }
 
     /// Returns the revisions that the command may create.
@@ -137,18 +137,18 @@ impl<'a> Forecast<'a> {
 
     /// Returns the numbers that the command's `nth` sequential create, at `path`, may get.
     pub(super) fn sequences(&self, nth: usize, path: &[u8]) -> Option<RangeInclusive<u32>> {
-        let first = *self.rehearsal.sequences.get(nth)?;
+        let first = *self.dry_run.sequences.get(nth)?;
         let parent = znode::keys::node(znode::path::parent(path)?);
         let earlier = u32::try_from(self.unapplied.sum(|it| it.child_changes(&parent))).ok()?;
         let last = first.checked_add(earlier)?;
         self.is_record_settled(&parent).then_some(first..=last)
     }
 
-    fn rehearse(&self, sender: Sender<'_>, operations: znode::Operations<'_>) -> Rehearsal {
+    fn try_operations(&self, sender: Sender<'_>, operations: znode::Operations<'_>) -> DryRun {
         let (may_change, may_change_children) = (Cell::new(false), Cell::new(false));
         let tree = ObservedTree { forecast: self, may_change, may_change_children };
-        let mut rehearsal = znode::rehearse(&tree, sender, operations);
-        let has_numbers = !rehearsal.sequences.is_empty();
+        let mut dry_run = znode::dry_run(&tree, sender, operations);
+        let has_numbers = !dry_run.sequences.is_empty();
         let is_uncertain = |&mut Failure { operation, error }: &mut Failure| {
             let failed = operations.iter().nth(operation as usize).map(|it| it.write);
             let is_sequential = matches!(failed, Some(Write::Create { is_sequential: true, .. }));
@@ -157,8 +157,8 @@ impl<'a> Forecast<'a> {
                 || error == znode::Error::NodeExists && is_sequential;
             tree.may_change.get() || depends_on_children && tree.may_change_children.get()
         };
-        rehearsal.failure.take_if(is_uncertain);
-        rehearsal
+        dry_run.failure.take_if(is_uncertain);
+        dry_run
     }
 
     /// Whether a session has ended. Session IDs are never reused.

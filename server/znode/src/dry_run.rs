@@ -12,7 +12,7 @@ use crate::write::{self, Sender};
 
 /// What operations would do to a tree.
 #[derive(Clone, Default, Debug)]
-pub struct Rehearsal {
+pub struct DryRun {
     /// The numbers of the sequential creates before any failure, in order.
     pub sequences: Vec<u32>,
     /// The first operation that fails.
@@ -27,11 +27,11 @@ struct Scratch<'a, T> {
 }
 
 /// Returns what [`execute`](crate::execute) would do, without changing `tree`.
-pub fn rehearse(tree: &impl Tree, sender: Sender<'_>, operations: Operations<'_>) -> Rehearsal {
+pub fn dry_run(tree: &impl Tree, sender: Sender<'_>, operations: Operations<'_>) -> DryRun {
     let (mut scratch, mut results) =
         (Scratch { tree, changes: BTreeMap::new() }, EntryResults::default());
     let failure = write::run_all(&mut scratch, sender, operations, &mut results).err();
-    Rehearsal { sequences: results.sequences().collect(), failure }
+    DryRun { sequences: results.sequences().collect(), failure }
 }
 
 impl<T: Tree> Tree for Scratch<'_, T> {
