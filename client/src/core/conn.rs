@@ -9,7 +9,7 @@ use protocol::{
 use super::class::{Class, Lane};
 use super::id_map::IdMap;
 use super::link_estimate::LinkEstimate;
-use super::window::{Charge, Window};
+use super::window::{CallWindow, Charge};
 use super::{Micros, Pending, Ticket};
 
 /// The DNS resolution timeout, in microseconds. A resolver may query several servers, for a few
@@ -118,7 +118,7 @@ pub(super) enum SentKind {
     Superseded(Ticket, Class),
     /// A ping to a silent node.
     Ping,
-    /// A ping that measures the queueing delay for the [`Window`].
+    /// A ping that measures the queueing delay for the [`CallWindow`].
     WindowCheck,
     /// An open watch stream. The ticket identifies the call that receives the stream's events. It
     /// is `None` once the stream is being canceled.
@@ -196,7 +196,7 @@ pub(super) struct Conn {
     pub(super) version: u16,
     pub(super) limits: Limits,
     pub(super) out: BytesMut,
-    pub(super) window: Window,
+    pub(super) window: CallWindow,
     /// The size of the responses that no caller wanted, since the last one that a caller did.
     pub(super) unwanted_bytes: usize,
     next_request_id: u64,
@@ -246,7 +246,7 @@ impl Conn {
         endpoint: usize,
         lane: Lane,
         estimate: LinkEstimate,
-        window: Window,
+        window: CallWindow,
         now: Micros,
         slow_after_us: u64,
         overdue_after_us: Option<u64>,

@@ -8,7 +8,7 @@ use super::conn::{
     CloseReason, Conn, HEDGE_AFTER_US, HELLO_REQUEST_ID, Phase, SLOW_CONNECT_US, SentKind,
     TimerAction,
 };
-use super::window::Window;
+use super::window::CallWindow;
 use super::{ConnId, Core, Micros, Output, Pending, Ticket, is_loopback_endpoint};
 use crate::Error;
 
@@ -125,7 +125,7 @@ impl Core {
         let slow_after_us = self.slow_connect_us(now, endpoint);
         let overdue_after_us = self.redial_us(now, endpoint, lane);
         let known = self.endpoints.get_mut(endpoint);
-        let (estimate, window) = (known.estimate, Window::new(known.reply_bytes));
+        let (estimate, window) = (known.estimate, CallWindow::new(known.reply_bytes));
         let link =
             Conn::new(endpoint, lane, estimate, window, now, slow_after_us, overdue_after_us);
         self.conns.insert(conn, link);

@@ -37,8 +37,9 @@ pub(super) struct Charge {
     pub(super) is_read: bool,
 }
 
+/// The calls in flight on one connection, and the adaptive limit on their bytes.
 #[derive(Clone, Debug)]
-pub(super) struct Window {
+pub(super) struct CallWindow {
     bytes_max: u64,
     /// The number of calls in flight, how many of them are reads, and the size of their requests.
     calls: u64,
@@ -59,10 +60,10 @@ pub(super) struct Window {
     round_began_at: Micros,
 }
 
-impl Window {
+impl CallWindow {
     /// Creates a window. `reply_bytes` is the average from an earlier connection, if any.
-    pub(super) fn new(reply_bytes: Option<u64>) -> Window {
-        Window {
+    pub(super) fn new(reply_bytes: Option<u64>) -> CallWindow {
+        CallWindow {
             bytes_max: BYTES_INITIAL,
             calls: 0,
             reads: 0,

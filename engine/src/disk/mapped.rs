@@ -27,7 +27,7 @@ pub(super) struct OpenFile {
 
 /// The file range that is currently memory-mapped. All files share this one window.
 #[derive(Default, Debug)]
-pub(super) struct Window {
+pub(super) struct MappedWindow {
     /// The file and byte offset at which the window starts.
     position: Option<(FileId, u64)>,
     /// The mapped range, or `None` if mapping failed. The failure is cached so that reads near a
@@ -35,7 +35,7 @@ pub(super) struct Window {
     map: Option<Mmap>,
 }
 
-impl Window {
+impl MappedWindow {
     /// Fills `buf` from `offset`, stopping at the end of the file. Returns the number of bytes
     /// read.
     pub(super) fn read(
@@ -90,7 +90,7 @@ fn map(file: &OpenFile, start: u64) -> Option<Mmap> {
     Some(map)
 }
 
-/// Like [`Window::read`], without a memory map.
+/// Like [`MappedWindow::read`], without a memory map.
 pub(super) fn read_with_syscalls(fd: &OwnedFd, start: u64, buf: &mut [u8]) -> io::Result<usize> {
     let mut read = 0;
     while read < buf.len() {
@@ -123,7 +123,7 @@ mod tests {
     fn read_spans_windows_and_stops_at_end_of_file() {
         let bytes: Vec<u8> =
             (0_u32..).flat_map(u32::to_le_bytes).take((4 << 20) + 10_000).collect();
-        let (file, mut window) = (file_of(&bytes), Window::default());
+        let (file, mut window) = (file_of(&bytes), MappedWindow::default());
         for (offset, length) in [(0, 100), ((4 << 20) - 5_000, 10_000), ((4 << 20) + 9_000, 4_096)]
         {
             let mut buf = vec![0; length];
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn window_is_remapped_for_each_file() {
-        let (mut window, mut buf) = (Window::default(), [0; 3]);
+        let (mut window, mut buf) = (MappedWindow::default(), [0; 3]);
         let [first, second] = [file_of(b"one"), file_of(b"two")];
         let second = OpenFile { id: FileId(2), ..second };
         for (file, content) in [(&first, b"one"), (&second, b"two"), (&first, b"one")] {
@@ -151,7 +151,7 @@ mod tests {
     fn read_falls_back_when_mapping_fails() {
         let file = OpenFile { bytes: 0, ..file_of(&[7; 5_000]) };
         let mut buf = [0; 6_000];
-        assert_eq!(Window::default().read(&file, 0, &mut buf).unwrap(), 5_000);
+        assert_eq!(MappedWindow::default().read(&file, 0, &mut buf).unwrap(), 5_000);
         assert_eq!(buf[..5_000], [7; 5_000]);
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::fs::{self, Mode, OFlags};
 
 use super::data_dir::{self, DataDir, PageCache};
-use super::mapped::{OpenFile, Window, read_with_syscalls};
+use super::mapped::{MappedWindow, OpenFile, read_with_syscalls};
 use super::{Class, Completion, Disk, Done, FileId, Op, OpenMode, Tag, Wake, path};
 use crate::buffer::AlignedBuf;
 
@@ -21,7 +21,7 @@ pub struct OfflineDisk<F = Box<dyn FnMut(u64)>> {
     dir: DataDir,
     files: BTreeMap<FileId, OpenFile>,
     /// `None` if reads are scattered, so that a memory map would read far more than they need.
-    window: Option<Window>,
+    window: Option<MappedWindow>,
     opened: u32,
     completions: Vec<Completion>,
     on_read: F,
@@ -31,7 +31,7 @@ impl OfflineDisk {
     /// Opens the data directory, which must exist. `on_read` receives the byte count of each read,
     /// for a progress bar.
     pub fn open(dir: &Path, on_read: impl FnMut(u64) + 'static) -> io::Result<OfflineDisk> {
-        OfflineDisk::with(dir, Some(Window::default()), Box::new(on_read))
+        OfflineDisk::with(dir, Some(MappedWindow::default()), Box::new(on_read))
     }
 }
 
@@ -43,7 +43,7 @@ impl OfflineDisk<fn(u64)> {
 }
 
 impl<F: FnMut(u64)> OfflineDisk<F> {
-    fn with(dir: &Path, window: Option<Window>, on_read: F) -> io::Result<OfflineDisk<F>> {
+    fn with(dir: &Path, window: Option<MappedWindow>, on_read: F) -> io::Result<OfflineDisk<F>> {
         let (dir, files) = (DataDir::open(dir, PageCache::Use)?, BTreeMap::new());
         Ok(OfflineDisk { dir, files, window, opened: 0, completions: Vec::new(), on_read })
     }

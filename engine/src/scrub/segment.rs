@@ -16,8 +16,8 @@ use crate::mutant::{self, Mutant};
 use crate::scrub::{CHUNK_BYTES, ReadBytes, has_unreadable_block};
 use crate::segment::frame::{FrameHeader, LogTag, Record};
 use crate::segment::header::{FirstBlock, Segment, SegmentHeader};
+use crate::segment::read_buffer::ReadBuffer;
 use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, block_of, corrupt_range};
-use crate::segment::window::Window;
 use crate::types::Meta;
 
 /// The state of the incremental verification of the segment in one log file.
@@ -31,7 +31,7 @@ pub(super) struct SegmentCheck {
     known: Option<Segment>,
     state: State,
     /// Bytes that were read but not yet verified.
-    window: Window,
+    buffer: ReadBuffer,
     /// Offset of the last frame with a valid header.
     last_start: u64,
     /// Offsets of unreadable blocks.
@@ -64,7 +64,7 @@ impl SegmentCheck {
             slot_bytes: meta.slot_bytes,
             known,
             state: State::Header,
-            window: Window::default(),
+            buffer: ReadBuffer::default(),
             last_start: 0,
             unreadable: Vec::new(),
             unproven: Vec::new(),
@@ -79,7 +79,7 @@ impl SegmentCheck {
 
     /// Offset of the next byte to read.
     pub(super) fn offset(&self) -> u64 {
-        self.window.end()
+        self.buffer.end()
     }
 
     /// The (offset, length) of the next chunk to read, or `None` at the end.
@@ -92,7 +92,7 @@ impl SegmentCheck {
 
     /// Verifies the requested chunk and adds the corruption that is now confirmed to `found`.
     pub(super) fn take(&mut self, chunk: &ReadBytes, found: &mut Vec<Damage>) {
-        self.window.push(&chunk.bytes);
+        self.buffer.push(&chunk.bytes);
         self.unreadable.extend_from_slice(&chunk.unreadable);
         while self.step(found) {}
         if self.next_chunk().is_none() {
@@ -107,8 +107,8 @@ impl SegmentCheck {
             State::FirstFrame => self.first_frame(),
             State::Frames(reader) => {
                 self.records.clear();
-                let step = reader.step(self.window.rest(), &mut self.records);
-                self.window.skip_to(reader.offset());
+                let step = reader.step(self.buffer.rest(), &mut self.records);
+                self.buffer.skip_to(reader.offset());
                 match step {
                     Step::Frame(frame) => self.frame(&frame, found),
                     Step::Bad(bad) => self.bad_frames(&bad, found),
@@ -124,9 +124,9 @@ impl SegmentCheck {
 
     /// Verifies the segment header.
     fn header(&mut self, found: &mut Vec<Damage>) -> State {
-        let rest = self.window.rest();
+        let rest = self.buffer.rest();
         let head = SegmentHeader::classify(rest, self.log_id, self.slot, self.slot_bytes);
-        self.window.skip(SEGMENT_HEADER_BYTES);
+        self.buffer.skip(SEGMENT_HEADER_BYTES);
         let check = match head {
             FirstBlock::Segment(header) if self.is_known_as(&header) => {
                 let reader = SegmentReader::new(self.tag, &header, self.limit());
@@ -160,7 +160,7 @@ impl SegmentCheck {
                 && header.block == block_of(SEGMENT_HEADER_BYTES as u64)
                 && self.known.is_none_or(|segment| segment.first_seq == header.seq)
         };
-        match FrameHeader::decode(self.tag, self.window.rest()) {
+        match FrameHeader::decode(self.tag, self.buffer.rest()) {
             Ok((header, _)) if is_it(&header) => {
                 let reader = SegmentReader::without_header(self.tag, &header, self.limit());
                 State::Frames(Box::new(reader))

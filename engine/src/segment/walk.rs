@@ -6,8 +6,8 @@
 use crate::format::SEGMENT_HEADER_BYTES;
 use crate::segment::frame::{LogTag, Record};
 use crate::segment::header::{FirstBlock, SegmentHeader};
+use crate::segment::read_buffer::ReadBuffer;
 use crate::segment::reader::{self, FrameAt, SegmentReader};
-use crate::segment::window::Window;
 
 /// A streaming cursor over the frames in one log file.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct Walk {
     slot: u32,
     slot_bytes: u64,
     /// The buffered bytes, starting at the most recently returned frame.
-    window: Window,
+    buffer: ReadBuffer,
     /// The frame parser; `None` until the segment header has been read.
     reader: Option<SegmentReader>,
     has_ended: bool,
@@ -42,7 +42,14 @@ pub(crate) struct WalkedFrame {
 
 impl Walk {
     pub(crate) fn new(log_id: u128, slot: u32, slot_bytes: u64) -> Walk {
-        Walk { log_id, slot, slot_bytes, window: Window::default(), reader: None, has_ended: false }
+        Walk {
+            log_id,
+            slot,
+            slot_bytes,
+            buffer: ReadBuffer::default(),
+            reader: None,
+            has_ended: false,
+        }
     }
 
     pub(crate) fn slot(&self) -> u32 {
@@ -51,30 +58,30 @@ impl Walk {
 
     /// Returns the file offset of the next byte to read.
     pub(crate) fn read_offset(&self) -> u64 {
-        self.window.end()
+        self.buffer.end()
     }
 
     /// Returns whether to read more: fewer than `ahead_bytes` are buffered, and the file has more
     /// data.
     pub(crate) fn needs_more(&self, ahead_bytes: usize) -> bool {
-        self.window.rest().len() < ahead_bytes && self.read_offset() < self.slot_bytes
+        self.buffer.rest().len() < ahead_bytes && self.read_offset() < self.slot_bytes
     }
 
     /// Appends the bytes that were read at [`Walk::read_offset`].
     pub(crate) fn push(&mut self, bytes: &[u8]) {
-        self.window.push(bytes);
+        self.buffer.push(bytes);
     }
 
     /// Returns the payload of a record in the most recently returned frame.
     pub(crate) fn payload(&self, record: &Record) -> &[u8] {
-        let payload = self.window.rest().get(record.start..record.start + record.bytes);
+        let payload = self.buffer.rest().get(record.start..record.start + record.bytes);
         payload.expect("a verified record is within its frame")
     }
 
     /// Discards the bytes of the most recently returned frame.
     pub(crate) fn consume_frame(&mut self) {
         if let Some(reader) = &self.reader {
-            self.window.skip_to(reader.offset());
+            self.buffer.skip_to(reader.offset());
         }
     }
 
@@ -89,7 +96,7 @@ impl Walk {
     fn next(&mut self) -> Step {
         let Some(reader) = &mut self.reader else { return self.begin() };
         let mut records = Vec::new();
-        match reader.step(self.window.rest(), &mut records) {
+        match reader.step(self.buffer.rest(), &mut records) {
             reader::Step::Frame(FrameAt { offset, .. }) => {
                 records.retain(|record| record.is_intact);
                 Step::Frame(WalkedFrame { offset, records })
@@ -101,7 +108,7 @@ impl Walk {
 
     /// Decodes the segment header, then continues with the first frame.
     fn begin(&mut self) -> Step {
-        let Some(block) = self.window.rest().get(..SEGMENT_HEADER_BYTES) else {
+        let Some(block) = self.buffer.rest().get(..SEGMENT_HEADER_BYTES) else {
             return Step::Read;
         };
         match SegmentHeader::classify(block, self.log_id, self.slot, self.slot_bytes) {

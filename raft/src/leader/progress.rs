@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use crate::core::Core;
 use crate::latency::Latency;
-use crate::leader::window::Window;
+use crate::leader::window::AppendWindow;
 use crate::{
     Batch, LoadId, LogIndex, Micros, NodeId, PeerReport, PeerState, PeerStatus, RecoveryId, Round,
     SendId, SnapshotOrder,
@@ -84,7 +84,7 @@ pub(super) enum State {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Replicate {
-    pub(super) window: Window,
+    pub(super) window: AppendWindow,
     /// The tick at which the leader began to wait for the peer's next acknowledgement. After an
     /// election timeout without one, the leader probes again.
     pub(super) waiting_since: u64,
@@ -274,7 +274,7 @@ impl Progress {
                 // Replace the appends in flight with a single one. The model checker never reaches
                 // the limit on appends in flight, and only needs to know whether there are any.
                 if !replicate.window.is_empty() {
-                    replicate.window = Window::default();
+                    replicate.window = AppendWindow::default();
                     replicate.window.push(sent, 0, core.ticks());
                 }
             }

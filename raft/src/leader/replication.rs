@@ -3,7 +3,7 @@
 use crate::core::Core;
 use crate::leader::Leader;
 use crate::leader::progress::{Progress, State};
-use crate::leader::window::Window;
+use crate::leader::window::AppendWindow;
 use crate::{
     AppendOutcome, Batch, Config, Event, LoadId, LogId, LogIndex, Message, Micros, NodeId,
     PeerReport, Round, SendId, SnapshotMeta, SnapshotOrder, StepError, lease,
@@ -392,7 +392,7 @@ fn agreement_upto(core: &Core, hint: LogId) -> LogIndex {
 /// Returns how many more bytes the leader may send to a peer. Two limits apply: the window of
 /// unacknowledged appends, and the peer's reported free space (`credit_bytes`). A peer without
 /// space gets nothing; a peer with any space can always get one message.
-fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
+fn send_budget(config: &Config, window: &AppendWindow, credit_bytes: u32) -> u64 {
     let limit = config.window_bytes_max.min(u64::from(credit_bytes));
     if window.count() >= config.window_count_max as usize {
         return 0;

@@ -16,12 +16,12 @@ struct Sent {
 
 /// The appends in flight to one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Window {
+pub(super) struct AppendWindow {
     /// The unacknowledged appends, sorted by their last index.
     sent: VecDeque<Sent>,
 }
 
-impl Window {
+impl AppendWindow {
     pub(super) fn push(&mut self, last: LogIndex, bytes: u64, at: u64) {
         assert!(self.sent.back().is_none_or(|newest| newest.last < last));
         self.sent.push_back(Sent { last, bytes, at });
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn acknowledging_a_middle_index_removes_all_up_to_it() {
-        let mut window = Window::default();
+        let mut window = AppendWindow::default();
         window.push(LogIndex(3), 10, 1);
         window.push(LogIndex(7), 20, 2);
         window.push(LogIndex(9), 40, 3);

@@ -2,7 +2,7 @@
 //!
 //! etcd stores keys in the order of their mod revisions, but a cluster lists keys by name, and the
 //! file must state its size first. A first scan therefore measures all keys. Each further scan
-//! reads and sorts the keys of the next range of mod revisions, as many as fit a [`Window`].
+//! reads and sorts the keys of the next range of mod revisions, as many as fit a [`SortWindow`].
 //!
 //! The file holds no history, and marks its revision as compacted.
 
@@ -18,7 +18,7 @@ use state::{Grant, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Verb};
 
 use self::histogram::Histogram;
 use self::leases::LeaseTable;
-use self::window::{Position, Window};
+use self::window::{Position, SortWindow};
 use crate::bolt::writer::{BucketSize, Writer};
 use crate::schema::{self, DIGEST_BYTES, RevisionKey};
 
@@ -111,7 +111,7 @@ pub struct Export<S> {
     histogram: Histogram,
     stage: Stage,
     /// The sorted keys that are to be written next.
-    window: Window,
+    window: SortWindow,
     /// The position of the last key that was written, and its sub-revision.
     last: Option<(Position, u64)>,
     writer: Writer,
@@ -166,7 +166,8 @@ impl<S: Source> Export<S> {
         let (auth_store, users) = read_users(&mut source, revision, options.with_users).await?;
 
         let mut summary = ExportSummary { revision, omitted_znodes: options.znodes, ..users };
-        let (mut histogram, mut window) = (Histogram::default(), Window::new(options.window_bytes));
+        let (mut histogram, mut window) =
+            (Histogram::default(), SortWindow::new(options.window_bytes));
         let mut keys_size = BucketSize::default();
         // Reserve space for the record that `finish_keys` may add.
         keys_size.add(RevisionKey::BYTES + 1, 0);
@@ -179,7 +180,7 @@ impl<S: Source> Export<S> {
                 };
                 summary.keys += 1;
                 keys_size.add(RevisionKey::BYTES, record.encoded_len());
-                histogram.add(record.mod_revision.cast_unsigned(), Window::cost(&record));
+                histogram.add(record.mod_revision.cast_unsigned(), SortWindow::cost(&record));
                 window.offer(&record);
             }
         }

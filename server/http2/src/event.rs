@@ -39,7 +39,7 @@ pub enum Event {
         violation: Violation,
     },
     /// A send window has grown.
-    Writable(Window),
+    Writable(GrownWindow),
     /// The client has sent GOAWAY. Open streams continue.
     GoAway {
         /// The client's reason.
@@ -49,7 +49,7 @@ pub enum Event {
 
 /// The send windows that a frame has enlarged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Window {
+pub enum GrownWindow {
     /// The window that all streams share.
     Connection,
     /// The window of one stream.

@@ -134,7 +134,7 @@ impl Server {
                 assert!(body.len() <= LIMITS.stream_window_bytes as usize);
             }
             Event::Reset { stream, .. } => assert!(self.echoes.remove(&stream).is_some()),
-            Event::Writable(crate::Window::Stream(stream)) => {
+            Event::Writable(crate::GrownWindow::Stream(stream)) => {
                 assert!(self.echoes.contains_key(&stream));
             }
             Event::Writable(_) | Event::Rejected { .. } | Event::GoAway { .. } => {}

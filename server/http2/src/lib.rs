@@ -22,7 +22,7 @@ mod window;
 
 pub use connection::Connection;
 pub use error::{Error, ErrorCode, Violation};
-pub use event::{Event, Window};
+pub use event::{Event, GrownWindow};
 pub use frame::PREFACE;
 pub use headers::Headers;
 pub use hpack::Field;

@@ -23,7 +23,7 @@ use state::mutant::{self, Mutant};
 
 use self::round_robin::{Flow, NEW_QUANTUM, Served};
 pub(crate) use self::window::Placed;
-use self::window::{LIGHT_BYTES_MAX, Window};
+use self::window::{LIGHT_BYTES_MAX, ProposalWindow};
 use crate::context::Requester;
 use crate::input::{ClientId, Proposal};
 use crate::peer_message::{Forward, SpaceNeed};
@@ -84,7 +84,7 @@ pub(crate) struct Scheduler {
     allowance: usize,
     /// The cost that light commands may spend until the window has room again.
     light_allowance: usize,
-    window: Window,
+    window: ProposalWindow,
     leadership: (Term, Option<NodeId>),
     last_sender: Option<Sender>,
     competing_until: Micros,
@@ -110,7 +110,7 @@ impl Scheduler {
             turn_bytes,
             allowance: turn_bytes,
             light_allowance: 0,
-            window: Window::new(window_bytes_max),
+            window: ProposalWindow::new(window_bytes_max),
             leadership: (Term(0), None),
             last_sender: None,
             competing_until: Micros(0),

@@ -19,7 +19,7 @@ pub(super) struct Position {
 /// The encoded keys that come next in the file.
 ///
 /// Invariant: the window holds every offered key between `after` and `before`, so it has no gaps.
-pub(super) struct Window {
+pub(super) struct SortWindow {
     records: BTreeMap<Position, Bytes>,
     bytes: usize,
     bytes_max: usize,
@@ -30,11 +30,11 @@ pub(super) struct Window {
     written: u64,
 }
 
-impl Window {
+impl SortWindow {
     /// Creates a window of `bytes_max` bytes. A single key may exceed that size.
-    pub(super) fn new(bytes_max: usize) -> Window {
+    pub(super) fn new(bytes_max: usize) -> SortWindow {
         let records = BTreeMap::new();
-        Window { records, bytes: 0, bytes_max, after: None, before: None, written: 0 }
+        SortWindow { records, bytes: 0, bytes_max, after: None, before: None, written: 0 }
     }
 
     /// Returns the memory that a key takes in a window.
@@ -51,7 +51,7 @@ impl Window {
         {
             return;
         }
-        self.bytes += Window::cost(record);
+        self.bytes += SortWindow::cost(record);
         self.records.insert(position, record.encode_to_vec().into());
         while self.bytes > self.bytes_max && self.records.len() > 1 {
             let (position, record) = self.records.pop_last().expect("the window is not empty");
@@ -77,7 +77,7 @@ impl Window {
         self.records.is_empty()
     }
 
-    /// The number of keys that were removed with [`Window::pop_first`], over all restarts.
+    /// The number of keys that were removed with [`SortWindow::pop_first`], over all restarts.
     pub(super) fn written(&self) -> u64 {
         self.written
     }

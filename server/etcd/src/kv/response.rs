@@ -55,7 +55,7 @@ enum Filling {
 }
 
 /// The output of one step.
-struct Window<'a> {
+struct StepOutput<'a> {
     out: &'a mut BytesMut,
     /// The number of bytes that the step must still write.
     room: usize,
@@ -170,36 +170,36 @@ impl Encoder for Reply {
     }
 
     fn write(&mut self, out: &mut BytesMut, bytes_max: usize) {
-        let mut window = Window { room: self.remaining.min(bytes_max), out };
-        window.out.reserve(window.room);
-        self.remaining -= window.room;
+        let mut output = StepOutput { room: self.remaining.min(bytes_max), out };
+        output.out.reserve(output.room);
+        self.remaining -= output.room;
         loop {
             let Some(gap) = self.gaps.last_mut() else {
-                self.skeleton_written += window.put(&self.skeleton[self.skeleton_written..]);
+                self.skeleton_written += output.put(&self.skeleton[self.skeleton_written..]);
                 break;
             };
             let before = self.skeleton_written..self.skeleton.len() - gap.followed_by;
-            self.skeleton_written += window.put(&self.skeleton[before]);
-            if window.room == 0 || !gap.filling.write(&mut window) {
+            self.skeleton_written += output.put(&self.skeleton[before]);
+            if output.room == 0 || !gap.filling.write(&mut output) {
                 break;
             }
             self.gaps.pop();
         }
-        assert_eq!(window.room, 0, "the message has its announced length");
+        assert_eq!(output.room, 0, "the message has its announced length");
     }
 }
 
 impl Filling {
     /// Writes as much as fits, and returns whether the gap is complete.
-    fn write(&mut self, window: &mut Window<'_>) -> bool {
+    fn write(&mut self, output: &mut StepOutput<'_>) -> bool {
         match self {
             Filling::Value(value) => {
-                value.advance(window.put(value));
+                value.advance(output.put(value));
                 value.is_empty()
             }
             Filling::Pairs { field, items, written } => {
                 while let Some(item) = items.as_slice().first() {
-                    if !Pair::from(item).encode(*field, |pieces| window.resume(pieces, written)) {
+                    if !Pair::from(item).encode(*field, |pieces| output.resume(pieces, written)) {
                         return false;
                     }
                     items.next();
@@ -211,7 +211,7 @@ impl Filling {
     }
 }
 
-impl Window<'_> {
+impl StepOutput<'_> {
     /// Appends as many of `bytes` as fit, and returns their number.
     #[inline]
     fn put(&mut self, bytes: &[u8]) -> usize {

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
 use http2::frame::WINDOW_BYTES_MAX;
-use http2::{ErrorCode, Event, Limits, StreamId, Window};
+use http2::{ErrorCode, Event, GrownWindow, Limits, StreamId};
 use mutant::Mutant;
 use service::drain::DrainGuard;
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
@@ -290,11 +290,11 @@ impl<S: ByteStream> Task<S> {
                     self.cancel(stream);
                 }
                 Event::Rejected { violation } => log_rejection(&self.connection, &violation),
-                Event::Writable(Window::Stream(_))
+                Event::Writable(GrownWindow::Stream(_))
                     if mutant::is(Mutant::BlockedResponseForgotten) => {}
-                Event::Writable(Window::Stream(stream)) => self.responder.send(stream),
-                Event::Writable(Window::AllStreams) => have_windows_grown = true,
-                Event::Writable(Window::Connection) | Event::GoAway { .. } => {}
+                Event::Writable(GrownWindow::Stream(stream)) => self.responder.send(stream),
+                Event::Writable(GrownWindow::AllStreams) => have_windows_grown = true,
+                Event::Writable(GrownWindow::Connection) | Event::GoAway { .. } => {}
             }
         }
         if have_windows_grown {

@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Connection, Phase, Shutdown};
 use crate::error::{Error, ErrorCode, Violation};
-use crate::event::{Event, Window};
+use crate::event::{Event, GrownWindow};
 use crate::frame::{
     self, ACK, Frame, HEAD_BYTES, Head, Kind, PADDED, PREFACE, Setting, Settings, WINDOW_BYTES_MAX,
 };
@@ -299,7 +299,7 @@ impl Connection {
         self.phase = Phase::Established;
         self.output.push_reply(frame::put_settings_ack);
         let has_grown = self.initial_send_window > previous && self.streams.len() > 0;
-        Ok(has_grown.then_some(Event::Writable(Window::AllStreams)))
+        Ok(has_grown.then_some(Event::Writable(GrownWindow::AllStreams)))
     }
 
     fn on_ping_ack(&mut self, payload: [u8; 8]) -> Outcome {
@@ -316,7 +316,7 @@ impl Connection {
     fn on_connection_update(&mut self, increment: u32) -> Outcome {
         check_update(self.send_window, increment)?;
         self.send_window += i64::from(increment);
-        Ok(Some(Event::Writable(Window::Connection)))
+        Ok(Some(Event::Writable(GrownWindow::Connection)))
     }
 
     fn on_stream_update(&mut self, head: Head, increment: u32) -> Outcome {
@@ -328,7 +328,7 @@ impl Connection {
             return Ok(Some(self.fail_stream(stream, violation)));
         }
         state.send_credit += i64::from(increment);
-        Ok(Some(Event::Writable(Window::Stream(stream))))
+        Ok(Some(Event::Writable(GrownWindow::Stream(stream))))
     }
 
     /// Even streams are always idle, because the server never pushes.

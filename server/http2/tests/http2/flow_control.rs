@@ -1,6 +1,6 @@
 //! Send and receive windows (sections 5.2 and 6.9).
 
-use http2::{ErrorCode, Event, Limits, Window};
+use http2::{ErrorCode, Event, GrownWindow, Limits};
 
 use crate::peer::*;
 
@@ -22,9 +22,9 @@ fn capacity_is_the_smaller_of_both_windows() {
     let (first, second) = (peer.open(1, 0), peer.open(3, 0));
     peer.server.send_data(first, &vec![0; 65_000], false);
     assert_eq!([first, second].map(|stream| peer.server.send_capacity(stream)), [535, 535]);
-    assert_eq!(peer.send(&[window_update(0, 1_000)]), [Event::Writable(Window::Connection)]);
+    assert_eq!(peer.send(&[window_update(0, 1_000)]), [Event::Writable(GrownWindow::Connection)]);
     assert_eq!([first, second].map(|stream| peer.server.send_capacity(stream)), [535, 1_535]);
-    assert_eq!(peer.send(&[window_update(1, 5)]), [Event::Writable(Window::Stream(first))]);
+    assert_eq!(peer.send(&[window_update(1, 5)]), [Event::Writable(GrownWindow::Stream(first))]);
     assert_eq!(peer.server.send_capacity(first), 540);
 }
 
@@ -61,7 +61,7 @@ fn initial_window_size_changes_open_streams_and_may_make_them_negative() {
     assert_eq!(peer.send(&[settings(&[(4, 40)])]), []);
     peer.send(&[window_update(1, 60)]);
     assert_eq!(peer.server.send_capacity(stream), 0);
-    assert_eq!(peer.send(&[settings(&[(4, 47)])]), [Event::Writable(Window::AllStreams)]);
+    assert_eq!(peer.send(&[settings(&[(4, 47)])]), [Event::Writable(GrownWindow::AllStreams)]);
     assert_eq!(peer.server.send_capacity(stream), 7);
     assert_eq!(peer.server.connection_send_capacity(), 65_435);
 }

@@ -66,7 +66,7 @@ fn half_closed_stream_accepts_window_updates_and_a_reset_with_any_code() {
     let (mut peer, code) = (Peer::new(), ErrorCode(0xff));
     let stream = peer.open(1, END_STREAM);
     let expected = [
-        Event::Writable(http2::Window::Stream(stream)),
+        Event::Writable(http2::GrownWindow::Stream(stream)),
         Event::Reset { stream, code, violation: None },
     ];
     assert_eq!(peer.send(&[window_update(1, 1), reset(1, code)]), expected);

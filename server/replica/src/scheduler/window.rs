@@ -62,7 +62,7 @@ pub(crate) struct Placed {
 
 /// The limit on unapplied bytes, and the measurements behind it.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct ProposalWindow {
     /// The unapplied entries, each with whether it is a probe.
     entries: VecDeque<(Placed, bool)>,
     placed_bytes: usize,
@@ -94,10 +94,10 @@ struct Round {
     is_loaded: bool,
 }
 
-impl Window {
+impl ProposalWindow {
     /// `bytes_max` caps the window, also below its usual minimum.
-    pub(super) fn new(bytes_max: usize) -> Window {
-        Window {
+    pub(super) fn new(bytes_max: usize) -> ProposalWindow {
+        ProposalWindow {
             entries: VecDeque::new(),
             placed_bytes: 0,
             placed_total: 0,
@@ -286,7 +286,7 @@ mod tests {
 
     /// A writer that always has another entry of `entry_bytes`.
     struct Pipeline {
-        window: Window,
+        window: ProposalWindow,
         entry_bytes: usize,
         now_us: u64,
         last: u64,
@@ -301,7 +301,7 @@ mod tests {
     impl Pipeline {
         fn new(entry_bytes: usize) -> Pipeline {
             let (window, commits) =
-                (Window::new(crate::Tuning::default().window_bytes_max), VecDeque::new());
+                (ProposalWindow::new(crate::Tuning::default().window_bytes_max), VecDeque::new());
             let (now_us, last, flushed, flush_ends_us, busy_until_us, applied) = Default::default();
             Pipeline {
                 window,

@@ -5,13 +5,13 @@ use bytes::Bytes;
 use engine::{ReadError, Reader, ValueRequest};
 
 use super::CHUNK_BYTES;
-use super::window::Window;
+use super::window::TransferWindow;
 use crate::pacer::Pacer;
 
 const CHUNK_BYTES_MIN: usize = 64 << 10;
 
 /// Returns the size of the next chunk of a stream.
-pub(super) fn chunk_bytes(window: &Window, pacer: &Pacer) -> usize {
+pub(super) fn chunk_bytes(window: &TransferWindow, pacer: &Pacer) -> usize {
     let bytes = usize::try_from(window.chunk_bytes().min(pacer.chunk_bytes()));
     bytes.unwrap_or(CHUNK_BYTES).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES)
 }

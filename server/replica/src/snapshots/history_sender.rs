@@ -11,7 +11,7 @@ use raft::{Lane, Link, Micros, NodeId};
 use state::NextPage;
 
 use super::chunk::{Chunk, chunk_bytes};
-use super::window::Window;
+use super::window::TransferWindow;
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
 use crate::pacer::Pacer;
@@ -37,7 +37,7 @@ struct HistoryStream {
     /// The position at which the next page ends.
     end: ChangePosition,
     sent_bytes: u64,
-    window: Window,
+    window: TransferWindow,
     step: Step,
 }
 
@@ -62,7 +62,8 @@ impl HistorySenders {
             // A late acknowledgement of a stream that has ended.
             _ if received > 0 => {}
             _ => {
-                let (end, window) = (before.saturating_sub(1).into(), Window::for_history());
+                let (end, window) =
+                    (before.saturating_sub(1).into(), TransferWindow::for_history());
                 let stream =
                     HistoryStream { link, id, end, sent_bytes: 0, window, step: Step::Idle };
                 self.streams.insert(peer, stream);

@@ -11,7 +11,7 @@ use raft::{Lane, Link, Micros, NodeId, SendId};
 use super::CHUNK_BYTES;
 use super::chunk::{Chunk, chunk_bytes};
 use super::stream::Stream;
-use super::window::Window;
+use super::window::TransferWindow;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::pacer::Pacer;
@@ -69,7 +69,7 @@ enum Flow {
         is_wanted: bool,
         last: Option<(u64, PeerMessage)>,
     },
-    Windowed(Window),
+    Windowed(TransferWindow),
 }
 
 impl Outgoing {
@@ -94,7 +94,7 @@ impl Outgoing {
         }
         match (request, &mut self.flow) {
             (Request::Ack { .. }, Flow::Windowed(window)) => window.acknowledged(offset, now),
-            (Request::Ack { .. }, flow) => *flow = Flow::Windowed(Window::default()),
+            (Request::Ack { .. }, flow) => *flow = Flow::Windowed(TransferWindow::default()),
             (Request::Pull { .. }, Flow::Pulled { last: Some((at, chunk)), .. })
                 if *at == offset =>
             {

@@ -18,8 +18,9 @@ const DELAY_US_MIN: u64 = 25_000;
 /// The number of chunks that should fill a window.
 const CHUNKS: u64 = 16;
 
+/// The unacknowledged chunks of one stream, and the adaptive limit on their bytes.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct TransferWindow {
     bytes_max: u64,
     bytes: u64,
     in_flight: VecDeque<Sent>,
@@ -34,18 +35,23 @@ struct Sent {
     at: Micros,
 }
 
-impl Default for Window {
-    fn default() -> Window {
+impl Default for TransferWindow {
+    fn default() -> TransferWindow {
         let in_flight = VecDeque::new();
-        Window { bytes_max: BYTES_INITIAL, bytes: 0, in_flight, round_trip_us_min: u64::MAX }
+        TransferWindow {
+            bytes_max: BYTES_INITIAL,
+            bytes: 0,
+            in_flight,
+            round_trip_us_min: u64::MAX,
+        }
     }
 }
 
-impl Window {
+impl TransferWindow {
     /// A window for history, which starts at the minimum. The receiver replicates meanwhile, so new
     /// entries wait behind everything that is sent before the link's rate is known.
-    pub(super) fn for_history() -> Window {
-        Window { bytes_max: BYTES_MIN, ..Window::default() }
+    pub(super) fn for_history() -> TransferWindow {
+        TransferWindow { bytes_max: BYTES_MIN, ..TransferWindow::default() }
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -87,7 +93,7 @@ mod tests {
     /// Sends `total` bytes over a link with this rate and round-trip time. Returns the duration, and
     /// the time that each chunk waited in the link's queue.
     fn transfer(
-        mut window: Window,
+        mut window: TransferWindow,
         total: u64,
         bytes_per_ms: u64,
         round_trip_us: u64,
@@ -112,15 +118,15 @@ mod tests {
 
     #[test]
     fn long_link_is_filled_within_a_few_round_trips() {
-        let (us, _) = transfer(Window::default(), 34 << 20, 1_000_000, 100_000);
+        let (us, _) = transfer(TransferWindow::default(), 34 << 20, 1_000_000, 100_000);
         assert!(us < 700_000, "{us} µs");
-        let (us, _) = transfer(Window::for_history(), 34 << 20, 1_000_000, 100_000);
+        let (us, _) = transfer(TransferWindow::for_history(), 34 << 20, 1_000_000, 100_000);
         assert!(us < 1_000_000, "{us} µs");
     }
 
     #[test]
     fn slow_link_stays_busy_with_a_short_queue() {
-        let (us, waits_us) = transfer(Window::default(), 16 << 20, 1_000, 20_000);
+        let (us, waits_us) = transfer(TransferWindow::default(), 16 << 20, 1_000, 20_000);
         let longest_us = *waits_us[waits_us.len() / 2..].iter().max().unwrap();
         assert!(us < 17_500_000 && longest_us < 150_000, "{us} µs, waiting {longest_us} µs");
     }
@@ -128,7 +134,7 @@ mod tests {
     /// Regression: at 100 kB/s, new entries waited 10 s behind the first pages of the history.
     #[test]
     fn history_never_floods_a_slow_link() {
-        let (_, waits_us) = transfer(Window::for_history(), 4 << 20, 100, 20_000);
+        let (_, waits_us) = transfer(TransferWindow::for_history(), 4 << 20, 100, 20_000);
         assert!(waits_us.iter().all(|us| *us < 1_500_000), "{waits_us:?}");
     }
 }

@@ -5,7 +5,7 @@
 
 /// The bytes of a log file that have been read but not consumed.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct ReadBuffer {
     /// The buffer. Bytes before `at` are consumed, and the next push drops them.
     bytes: Vec<u8>,
     at: usize,
@@ -13,7 +13,7 @@ pub(crate) struct Window {
     start: u64,
 }
 
-impl Window {
+impl ReadBuffer {
     /// Returns the file offset just past the buffered bytes.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.rest().len() as u64
@@ -24,7 +24,7 @@ impl Window {
         self.bytes.get(self.at..).unwrap_or_default()
     }
 
-    /// Appends the bytes that were read at [`Window::end`].
+    /// Appends the bytes that were read at [`ReadBuffer::end`].
     pub(crate) fn push(&mut self, piece: &[u8]) {
         self.bytes.drain(..self.at);
         self.at = 0;
@@ -50,14 +50,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn window_appends_at_end_and_consumes_from_start() {
-        let mut window = Window::default();
-        window.push(b"abcd");
-        window.skip(3);
-        assert_eq!((window.start, window.end(), window.rest()), (3, 4, &b"d"[..]));
-        window.push(b"ef");
-        assert_eq!((window.start, window.end(), window.rest()), (3, 6, &b"def"[..]));
-        window.skip(10);
-        assert_eq!((window.start, window.end(), window.rest()), (6, 6, &b""[..]));
+    fn buffer_appends_at_end_and_consumes_from_start() {
+        let mut buffer = ReadBuffer::default();
+        buffer.push(b"abcd");
+        buffer.skip(3);
+        assert_eq!((buffer.start, buffer.end(), buffer.rest()), (3, 4, &b"d"[..]));
+        buffer.push(b"ef");
+        assert_eq!((buffer.start, buffer.end(), buffer.rest()), (3, 6, &b"def"[..]));
+        buffer.skip(10);
+        assert_eq!((buffer.start, buffer.end(), buffer.rest()), (6, 6, &b""[..]));
     }
 }
