@@ -24,7 +24,7 @@ use self::link::Link;
 use crate::core::{ConnId, Core, Micros, Output};
 use crate::login::ReloadableLogin;
 use crate::resolver::{Resolver, Unanswered};
-use crate::shared::{Shared, Turn};
+use crate::shared::{DriverOutput, Shared};
 use crate::tls::{Connector, Stream, refusal};
 
 /// The longest time for which the driver sets its timer.
@@ -63,7 +63,7 @@ pub(crate) struct Driver {
     links: BTreeMap<ConnId, Link>,
     /// The events for the next turn.
     events: Vec<(ConnId, Event)>,
-    turn: Turn,
+    output: DriverOutput,
     timer: Pin<Box<Sleep>>,
     /// The time for which `timer` is set, or [`Micros::NEVER`].
     timer_at: Micros,
@@ -88,7 +88,7 @@ impl Driver {
             dialed,
             links: BTreeMap::new(),
             events: Vec::new(),
-            turn: Turn::default(),
+            output: DriverOutput::default(),
             timer: Box::pin(tokio::time::sleep(SLEEP_MAX)),
             timer_at: Micros::NEVER,
         };
@@ -102,7 +102,7 @@ impl Driver {
             has_read |= link.poll_read(cx, |event| events.push((*conn, event))).is_ready();
         }
         let is_private = self.tls.is_some();
-        let continues = self.shared.turn(cx.waker(), &mut self.turn, |core, now| {
+        let continues = self.shared.turn(cx.waker(), &mut self.output, |core, now| {
             for (conn, link) in &mut self.links {
                 let peer = link.peer();
                 link.take_frames(|header, body| {
@@ -155,7 +155,7 @@ impl Driver {
     }
 
     fn carry_out_io(&mut self) {
-        for output in self.turn.io.drain(..) {
+        for output in self.output.io.drain(..) {
             match output {
                 Output::Connect { conn, addr } => {
                     let node_addr = self.resolver.resolve(&addr);
@@ -188,7 +188,7 @@ impl Driver {
     /// Waits until the next turn is due. A timer that is set too early stays, because one idle turn
     /// is cheaper than moving the timer for every call.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Turn { now, wake_at, .. } = self.turn;
+        let DriverOutput { now, wake_at, .. } = self.output;
         if wake_at <= now {
             return Poll::Ready(());
         }

@@ -126,7 +126,7 @@ enum Waiter {
 
 /// The results of a turn of the driver. The driver keeps it, so that its buffers are reused.
 #[derive(Default)]
-pub(crate) struct Turn {
+pub(crate) struct DriverOutput {
     /// The I/O actions to carry out, in order.
     pub(crate) io: Vec<Output>,
     pub(crate) now: Micros,
@@ -235,7 +235,7 @@ impl Shared {
     pub(crate) fn turn(
         &self,
         driver: &Waker,
-        turn: &mut Turn,
+        output: &mut DriverOutput,
         deliver: impl FnOnce(&mut Core, Micros),
     ) -> bool {
         let mut guard = self.lock();
@@ -251,10 +251,10 @@ impl Shared {
         state.route_outputs();
         state.batches.feed(now, &mut state.core, &mut state.waiters);
         state.route_outputs();
-        turn.io.append(&mut state.io);
-        turn.io.extend(std::iter::from_fn(|| state.core.poll_output()));
+        output.io.append(&mut state.io);
+        output.io.extend(std::iter::from_fn(|| state.core.poll_output()));
         state.turn_due_at = state.wake_at(now).max(now);
-        (turn.now, turn.wake_at) = (now, state.turn_due_at);
+        (output.now, output.wake_at) = (now, state.turn_due_at);
         if !state.settling.is_empty() && state.is_settled() {
             for settled in state.settling.drain(..) {
                 settled.send(()).ok();
@@ -262,7 +262,7 @@ impl Shared {
         }
         state.driver.get_or_insert_with(|| driver.clone());
         let continues = state.phase == Phase::Running || state.core.pending_calls() > 0;
-        Shared::unlock(guard, &mut turn.wakers);
+        Shared::unlock(guard, &mut output.wakers);
         continues
     }
 

@@ -132,7 +132,7 @@ pub(crate) enum Next {
 
 /// A garbage collection run in progress.
 #[derive(Debug)]
-struct Run {
+struct GcRun {
     victims: Vec<u32>,
     /// The log files that this garbage collection run has yet to start scanning.
     unread: VecDeque<u32>,
@@ -155,7 +155,7 @@ pub(crate) struct Cleaner {
     log_id: u128,
     slot_bytes: u64,
     batch_bytes: usize,
-    run: Option<Run>,
+    run: Option<GcRun>,
     /// Log files in which a live value could not be read. The garbage collector skips these files
     /// until the next restart.
     skipped: BTreeSet<u32>,
@@ -204,7 +204,7 @@ impl Cleaner {
     /// Requires: no run is in progress, and these files are not reused until the run ends.
     pub(crate) fn begin(&mut self, victims: Vec<u32>) {
         assert!(self.run.is_none(), "one run at a time");
-        self.run = Some(Run {
+        self.run = Some(GcRun {
             unread: victims.iter().copied().collect(),
             victims,
             walk: None,
@@ -321,7 +321,7 @@ impl Cleaner {
     }
 }
 
-impl Run {
+impl GcRun {
     /// Whether every log file chosen for this run has been read and scanned.
     fn is_read(&self) -> bool {
         self.unread.is_empty() && self.walk.is_none()

@@ -96,8 +96,8 @@ enum Only {
     Deleted,
 }
 
-/// How one run of the child command ended.
-enum RunEnd {
+/// How one execution of the child command ended.
+enum ChildExit {
     /// The command exited, and this process received no signal.
     Exited(Exit),
     /// The command exited after this process received a termination signal.
@@ -193,8 +193,8 @@ impl Args {
                 let change = events.first().filter(|_| !is_snapshot);
                 let revision = change.map_or_else(|| watcher.revision(), |event| event.revision);
                 let exit = match self.run_for(revision, &events, &mut signals).await? {
-                    RunEnd::Exited(exit) => exit,
-                    RunEnd::Signaled(signal) => return exit_by_signal(signal),
+                    ChildExit::Exited(exit) => exit,
+                    ChildExit::Signaled(signal) => return exit_by_signal(signal),
                 };
                 if exit.code() != 0 {
                     let again = if is_snapshot {
@@ -221,7 +221,7 @@ impl Args {
         revision: u64,
         events: &[Event],
         signals: &mut Signals,
-    ) -> Result<RunEnd, Failure> {
+    ) -> Result<ChildExit, Failure> {
         let failed = |error| Failure::failed(format!("cannot run the command: {error}"));
         let lines: Vec<String> =
             events.iter().map(|event| object(event, self.values()).to_string() + "\n").collect();
@@ -255,7 +255,7 @@ impl Args {
             }
         };
         let exit = exec::exit_after(status)?;
-        Ok(received.map_or(RunEnd::Exited(exit), RunEnd::Signaled))
+        Ok(received.map_or(ChildExit::Exited(exit), ChildExit::Signaled))
     }
 }
 

@@ -31,7 +31,7 @@ use tokio::time::timeout;
 
 pub use self::error::{Ids, NodeError};
 use self::listeners::{Listeners, look_up};
-use self::replica_thread::{CLOSE_TIMEOUT, ReplicaRun};
+use self::replica_thread::{CLOSE_TIMEOUT, RunningReplica};
 use crate::admin::{self, Admin, AdminPort};
 use crate::allocator;
 use crate::config::{NodeConfig, PortKind};
@@ -146,9 +146,9 @@ fn run_on(
     let mut reloads = StateReloads::default();
     loop {
         let peers = listeners.duplicate(PortKind::Peer)?;
-        let replica_run =
-            ReplicaRun::spawn(config, ports, peers, phase, reloads, clock, &client_side)?;
-        let outcome = runtime.block_on(replica_run.run(&mut stopping))?;
+        let running =
+            RunningReplica::spawn(config, ports, peers, phase, reloads, clock, &client_side)?;
+        let outcome = runtime.block_on(running.run(&mut stopping))?;
         if let Some(next) = outcome.reloads() {
             tracing::warn!(renewals = next.count, "reloading the in-memory state from disk");
             reloads = next;

@@ -8,7 +8,7 @@ use engine::disk::Disk;
 use engine::{Entry, Location, ReadError};
 use raft::{Batch, LoadId, LogIndex, Micros, NodeId};
 
-use self::log_repair::{LogRepair, Run};
+use self::log_repair::{LogRepair, TermRange};
 use self::value_fetch::{FetchContext, ValueFetches};
 use self::value_repair::ValueRepair;
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
@@ -42,14 +42,14 @@ impl Repair {
         self.log.tick(&cx.raft.faulty(), cx.peers, cx.out, cx.now, cx.timing);
     }
 
-    /// Serves a peer's request for log entries. `run` is their term, first index and last index.
+    /// Serves a peer's request for log entries. `range` is their term, first index and last index.
     pub(crate) fn serve_entries(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         requester: Requester,
-        run: Run,
+        range: TermRange,
     ) {
-        self.log.serve(cx.engine, cx.out, requester, run);
+        self.log.serve(cx.engine, cx.out, requester, range);
     }
 
     /// Passes the entries from a peer's response to the Raft core. A late response is still valid,

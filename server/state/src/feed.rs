@@ -174,7 +174,7 @@ impl<'a> Feed<'a> {
         }
         Some(Unwritten {
             changes: changes.share(first, usize::try_from(count).ok()?),
-            meta_runs: history.meta_runs_of(hole.start.revision + 1, revision),
+            meta_spans: history.meta_spans_of(hole.start.revision + 1, revision),
             first_number: first,
             start: hole.start,
             is_cut,

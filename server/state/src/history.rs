@@ -46,7 +46,7 @@ pub(crate) struct History {
     freed: ChangePosition,
     changes: Changes,
     tombstones: Tombstones,
-    meta_runs: MetaRuns,
+    meta_spans: MetaSpans,
     superseded: Superseded,
     /// An upper bound on the size of the changes in a checkpoint.
     encoded_bytes: u64,
@@ -95,12 +95,12 @@ pub struct Retention {
 }
 
 /// The time and user of the retained revisions, run-length encoded.
-pub(crate) type MetaRuns = VecDeque<MetaRun>;
+pub(crate) type MetaSpans = VecDeque<MetaSpan>;
 
-/// A run of revisions with the same time and user. It starts at `revision` and ends where the next
-/// run starts.
+/// Consecutive revisions with the same time and user. The span starts at `revision`, and ends
+/// where the next span starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct MetaRun {
+pub(crate) struct MetaSpan {
     pub(crate) revision: u64,
     pub(crate) meta: RevisionMeta,
 }
@@ -154,7 +154,7 @@ impl History {
             freed: ChangePosition::default(),
             changes: Changes::default(),
             tombstones: Tombstones::default(),
-            meta_runs: MetaRuns::new(),
+            meta_spans: MetaSpans::new(),
             superseded: Superseded::default(),
             encoded_bytes: 0,
             heap_bytes: 0,
@@ -194,13 +194,13 @@ impl History {
 
     /// Returns the time and user of the newest revision, or zeros if they are unknown.
     pub(crate) fn newest_meta(&self) -> RevisionMeta {
-        self.meta_runs.back().map(|run| run.meta).unwrap_or_default()
+        self.meta_spans.back().map(|span| span.meta).unwrap_or_default()
     }
 
     /// Sets the time and user of the newest revision in a history that has none of its changes.
     /// Later revisions then share timestamps exactly as on the other nodes.
     pub(crate) fn seed_meta(&mut self, meta: RevisionMeta) {
-        self.meta_runs = MetaRuns::from([MetaRun { revision: self.held_floor(), meta }]);
+        self.meta_spans = MetaSpans::from([MetaSpan { revision: self.held_floor(), meta }]);
     }
 
     /// Returns the oldest revision that can be read.
@@ -263,20 +263,20 @@ impl History {
         self.changes.get_mut(number)
     }
 
-    pub(crate) fn meta_runs(&self) -> &MetaRuns {
-        &self.meta_runs
+    pub(crate) fn meta_spans(&self) -> &MetaSpans {
+        &self.meta_spans
     }
 
     /// Returns the time and user of a revision, if they are still retained.
     pub(crate) fn revision_meta(&self, revision: u64) -> Option<RevisionMeta> {
-        let later = self.meta_runs.partition_point(|run| run.revision <= revision);
-        later.checked_sub(1).map(|last| self.meta_runs[last].meta)
+        let later = self.meta_spans.partition_point(|span| span.revision <= revision);
+        later.checked_sub(1).map(|last| self.meta_spans[last].meta)
     }
 
     /// Returns the times and users of the revisions in `first..=last`.
-    pub(crate) fn meta_runs_of(&self, first: u64, last: u64) -> Vec<MetaRun> {
-        let upto = |revision| self.meta_runs.partition_point(|run| run.revision <= revision);
-        self.meta_runs.range(upto(first).saturating_sub(1)..upto(last)).copied().collect()
+    pub(crate) fn meta_spans_of(&self, first: u64, last: u64) -> Vec<MetaSpan> {
+        let upto = |revision| self.meta_spans.partition_point(|span| span.revision <= revision);
+        self.meta_spans.range(upto(first).saturating_sub(1)..upto(last)).copied().collect()
     }
 
     /// Returns the bytes that overwritten and deleted values occupy in each log slot (log file).
@@ -286,8 +286,8 @@ impl History {
 
     /// Estimates the heap bytes of the history.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let meta_runs = collection_bytes::<MetaRun>(self.meta_runs.len());
-        self.changes.memory_bytes() + self.heap_bytes + self.tombstones.node_bytes() + meta_runs
+        let meta_spans = collection_bytes::<MetaSpan>(self.meta_spans.len());
+        self.changes.memory_bytes() + self.heap_bytes + self.tombstones.node_bytes() + meta_spans
     }
 
     pub(crate) fn encoded_bytes_max(&self) -> u64 {
@@ -306,7 +306,7 @@ impl History {
     }
 
     pub(crate) fn retained(&self) -> HistoryExtent {
-        let first = self.meta_runs.front().map(|run| run.meta.ms);
+        let first = self.meta_spans.front().map(|span| span.meta.ms);
         HistoryExtent { revision: self.floor, ms: first, changes: self.len() }
     }
 
@@ -315,11 +315,11 @@ impl History {
     pub(crate) fn compactable(&self, keep: &Retention, next: u64) -> Option<u64> {
         // Find the first revisions that were created at or after the time `since_ms`. The revision
         // just before them is the state at that time, so it must stay readable.
-        let later = self.meta_runs.partition_point(|run| run.meta.ms < keep.since_ms);
-        let by_age = match self.meta_runs.get(later) {
+        let later = self.meta_spans.partition_point(|span| span.meta.ms < keep.since_ms);
+        let by_age = match self.meta_spans.get(later) {
             // The missing changes may be just as recent.
             Some(_) if later == 0 && !self.is_complete() => 0,
-            Some(run) => run.revision - 1,
+            Some(span) => span.revision - 1,
             None => next,
         };
         let by_count = match self.len().saturating_sub(keep.changes) {
@@ -421,17 +421,17 @@ impl History {
 
     /// Records the time and user of a revision, unless the latest record has the same user and a
     /// time within [`REVISION_TIME_STEP_MS`].
-    pub(crate) fn record_meta(&mut self, run: MetaRun) {
+    pub(crate) fn record_meta(&mut self, span: MetaSpan) {
         // The first retained revision always gets its own time and user record. Otherwise the
         // records would differ between nodes that have freed different numbers of compacted
         // changes.
-        let is_first = run.revision <= self.kept_from;
-        let RevisionMeta { ms, user } = run.meta;
-        let is_other = |MetaRun { meta: last, .. }: &MetaRun| {
+        let is_first = span.revision <= self.kept_from;
+        let RevisionMeta { ms, user } = span.meta;
+        let is_other = |MetaSpan { meta: last, .. }: &MetaSpan| {
             last.user != user || ms.saturating_sub(last.ms) >= REVISION_TIME_STEP_MS
         };
-        if is_first || self.meta_runs.back().is_none_or(is_other) {
-            self.meta_runs.push_back(run);
+        if is_first || self.meta_spans.back().is_none_or(is_other) {
+            self.meta_spans.push_back(span);
         }
     }
 
@@ -486,8 +486,8 @@ impl History {
         // A compacted change keeps its time and user until it is freed, because a run needs them.
         let oldest = self.changes.get(self.changes.first()).map_or(u64::MAX, Change::revision);
         let oldest = oldest.min(self.kept_from);
-        while self.meta_runs.get(1).is_some_and(|second| second.revision <= oldest) {
-            self.meta_runs.pop_front();
+        while self.meta_spans.get(1).is_some_and(|second| second.revision <= oldest) {
+            self.meta_spans.pop_front();
         }
     }
 
@@ -598,10 +598,10 @@ pub(crate) fn position_before(revision: u64) -> ChangePosition {
     revision.saturating_sub(1).max(1).into()
 }
 
-/// Returns the time and user of `revision`, or zeros if `meta_runs` begin after it.
-pub(crate) fn meta_in(meta_runs: &[MetaRun], revision: u64) -> RevisionMeta {
-    let later = meta_runs.partition_point(|run| run.revision <= revision);
-    later.checked_sub(1).map(|last| meta_runs[last].meta).unwrap_or_default()
+/// Returns the time and user of `revision`, or zeros if `meta_spans` begin after it.
+pub(crate) fn meta_in(meta_spans: &[MetaSpan], revision: u64) -> RevisionMeta {
+    let later = meta_spans.partition_point(|span| span.revision <= revision);
+    later.checked_sub(1).map(|last| meta_spans[last].meta).unwrap_or_default()
 }
 
 /// The iterator that [`History::versions`] returns.

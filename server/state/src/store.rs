@@ -18,7 +18,7 @@ use mutant::Mutant;
 use crate::change_reader::{self, ChangeRef, ChangeSlice};
 use crate::changes::FillOrder;
 use crate::deferred_drop::DeferredDrop;
-use crate::history::{History, MetaRun, RevisionMeta};
+use crate::history::{History, MetaSpan, RevisionMeta};
 use crate::import::ImportMarker;
 use crate::item::{Item, ItemRef, NewValue, WrittenAt};
 use crate::keys::{DeleteSet, Keys, PurgedKey};
@@ -663,7 +663,7 @@ impl Edit<'_> {
         if self.changes > 0 && !mutant::is(Mutant::RevisionReused) {
             *revision += 1;
             if let Some(history) = history {
-                history.record_meta(MetaRun { revision: *revision, meta: self.meta });
+                history.record_meta(MetaSpan { revision: *revision, meta: self.meta });
             }
         }
         *revision

@@ -66,7 +66,7 @@ struct Task<S> {
 }
 
 /// How a turn has ended, unless the connection waits for a wake-up.
-enum Turn {
+enum PollOutcome {
     /// There is more to do after other tasks have run.
     Unfinished,
     Move(Move),
@@ -160,8 +160,8 @@ impl<S: ByteStream> Task<S> {
     async fn run(&mut self) -> io::Result<Move> {
         loop {
             match poll_fn(|cx| self.poll_turn(cx)).await? {
-                Turn::Unfinished => yield_now().await,
-                Turn::Move(next) => return Ok(next),
+                PollOutcome::Unfinished => yield_now().await,
+                PollOutcome::Move(next) => return Ok(next),
             }
         }
     }
@@ -210,8 +210,9 @@ impl<S: ByteStream> Task<S> {
         self.wire
     }
 
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
-        const MOVE_BACK: Poll<io::Result<Turn>> = Poll::Ready(Ok(Turn::Move(Move::ToClientThread)));
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<PollOutcome>> {
+        const MOVE_BACK: Poll<io::Result<PollOutcome>> =
+            Poll::Ready(Ok(PollOutcome::Move(Move::ToClientThread)));
         let is_inline = self.placement == Placement::Inline;
         let read = if self.is_throttled() { Poll::Pending } else { self.wire.poll_read(cx)? };
         // A connection that gets busier leaves the replica's thread before it does the new work.
@@ -220,7 +221,7 @@ impl<S: ByteStream> Task<S> {
         }
         if let Err(error) = self.receive() {
             log_rejection(&self.connection, &error);
-            return Poll::Ready(Ok(Turn::Move(Move::End)));
+            return Poll::Ready(Ok(PollOutcome::Move(Move::End)));
         }
         let was_throttled = self.is_throttled();
         if is_inline && self.responder.http2.open_streams() > 1
@@ -241,10 +242,10 @@ impl<S: ByteStream> Task<S> {
             self.continue_drain();
         }
         if self.wire.is_ended() || self.responder.http2.is_finished() {
-            return Poll::Ready(Ok(Turn::Move(Move::End)));
+            return Poll::Ready(Ok(PollOutcome::Move(Move::End)));
         }
         if let Some(next) = self.review_placement() {
-            return Poll::Ready(Ok(Turn::Move(next)));
+            return Poll::Ready(Ok(PollOutcome::Move(next)));
         }
         let has_expired = self.poll_timer(cx).is_ready();
         let has_handlers = self.handlers.resume(&mut self.responder);
@@ -252,7 +253,7 @@ impl<S: ByteStream> Task<S> {
         let has_replies = progress == Progress::Unfinished
             || progress == Progress::Paused && self.connection.memory.has_room_for_reply();
         if has_input || has_replies || has_handlers || has_output || has_expired {
-            return Poll::Ready(Ok(Turn::Unfinished));
+            return Poll::Ready(Ok(PollOutcome::Unfinished));
         }
         Poll::Pending
     }

@@ -28,9 +28,9 @@ use crate::ports::Ports;
 /// How long a stopping node waits for its connections to write their last responses.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One run of the replica, which lasts until shutdown or until the state must be reloaded from
-/// disk. Holds the replica's thread and the main thread's channels to it.
-pub(super) struct ReplicaRun {
+/// A replica that runs until shutdown or until the state must be reloaded from disk. Holds the
+/// replica's thread and the main thread's channels to it.
+pub(super) struct RunningReplica {
     clients: Arc<Clients>,
     inbox: Arc<Inbox>,
     stop_requested: Arc<AtomicBool>,
@@ -47,15 +47,15 @@ struct ReplicaThread {
     running: oneshot::Sender<()>,
 }
 
-/// The outcome of one run of the replica, and the resources that are still to be closed.
-pub(super) struct RunResult {
+/// The reason why a replica has stopped, and the resources that are still to be closed.
+pub(super) struct StoppedReplica {
     clients: Arc<Clients>,
     thread: ReplicaThread,
     was_requested: bool,
     result: Result<(), NodeError>,
 }
 
-impl ReplicaRun {
+impl RunningReplica {
     pub(super) fn spawn(
         config: &NodeConfig,
         ports: &Ports,
@@ -64,7 +64,7 @@ impl ReplicaRun {
         reloads: StateReloads,
         clock: Clock,
         client_side: &ClientSide,
-    ) -> Result<ReplicaRun, NodeError> {
+    ) -> Result<RunningReplica, NodeError> {
         let clients = Arc::new(Clients::with_counters(Arc::clone(&client_side.counters)));
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (inbox, stop_requested) = (Arc::default(), Arc::default());
@@ -98,7 +98,7 @@ impl ReplicaRun {
             drop(runtime);
             drop(directory);
         })?;
-        Ok(ReplicaRun {
+        Ok(RunningReplica {
             clients,
             inbox,
             stop_requested,
@@ -112,8 +112,8 @@ impl ReplicaRun {
     pub(super) async fn run(
         self,
         stopping: &mut (impl Future<Output = io::Result<()>> + Unpin),
-    ) -> Result<RunResult, NodeError> {
-        let ReplicaRun { clients, inbox, stop_requested, events, mut ended, thread } = self;
+    ) -> Result<StoppedReplica, NodeError> {
+        let RunningReplica { clients, inbox, stop_requested, events, mut ended, thread } = self;
         let (result, was_requested) = tokio::select! {
             result = &mut ended => (result, false),
             requested = stopping => {
@@ -128,11 +128,11 @@ impl ReplicaRun {
             }
         };
         let result = result.expect("the replica thread sends its result unless it panics");
-        Ok(RunResult { clients, thread, was_requested, result })
+        Ok(StoppedReplica { clients, thread, was_requested, result })
     }
 }
 
-impl RunResult {
+impl StoppedReplica {
     /// Decides whether the replica restarts. It restarts if its in-memory state failed verification
     /// and no shutdown was requested. In that case, returns the updated count of state reloads for
     /// the next run.

@@ -1,8 +1,8 @@
 //! Repairs corrupt entries of the local log from peers, and serves the same requests for peers.
 //!
-//! Each request covers a run of consecutive entries with the same term. One run is requested at a
-//! time, and peers are tried round-robin. Index and term identify an entry permanently, so neither
-//! the nodes' roles nor the commit index matter.
+//! Each request covers a range of consecutive entries with the same term. One range is requested at
+//! a time, and peers are tried round-robin. Index and term identify an entry permanently, so
+//! neither the nodes' roles nor the commit index matter.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ const PEER_READS_MAX: usize = 4;
 /// core's read IDs, which count up from 1.
 const PEER_READ_ID_BIT: u64 = 1 << 63;
 
-/// A run of entries of one term: the term, and the first and last index.
-pub(crate) type Run = (Term, LogIndex, LogIndex);
+/// Consecutive entries of one term: the term, and the first and last index.
+pub(crate) type TermRange = (Term, LogIndex, LogIndex);
 
 /// The most recent repair request.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct LogRepair {
     outstanding: Outstanding,
     last_id: u64,
 
-    peer_reads: BTreeMap<u64, (NodeId, Link, u64, Run)>,
+    peer_reads: BTreeMap<u64, (NodeId, Link, u64, TermRange)>,
 }
 
 impl LogRepair {
@@ -58,7 +58,7 @@ impl LogRepair {
     /// timed out, asks the next peer.
     pub(crate) fn tick(
         &mut self,
-        faulty: &[Run],
+        faulty: &[TermRange],
         peers: &Peers,
         out: &mut impl Outbox,
         now: Micros,
@@ -116,10 +116,10 @@ impl LogRepair {
         engine: &mut Engine<D>,
         out: &mut impl Outbox,
         requester: Requester,
-        run: Run,
+        range: TermRange,
     ) {
         let Requester { peer, link, id } = requester;
-        let (_, first, last) = run;
+        let (_, first, last) = range;
         let holds = first <= last && first.0 > engine.status().log_start.index;
         if !holds || last.0 > engine.status().last.index || self.peer_reads.len() >= PEER_READS_MAX
         {
@@ -128,7 +128,7 @@ impl LogRepair {
         }
         self.last_id += 1;
         let read = PEER_READ_ID_BIT | self.last_id;
-        self.peer_reads.insert(read, (peer, link, id, run));
+        self.peer_reads.insert(read, (peer, link, id, range));
         engine.read_entries(read, first.0, last.0, RESPONSE_BYTES_MAX);
     }
 

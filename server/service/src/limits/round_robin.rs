@@ -21,7 +21,7 @@ use replica::ClientId;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use self::queue::{Client, Queue, Turn};
+use self::queue::{Client, Decision, Queue};
 
 mod queue;
 #[cfg(test)]
@@ -57,9 +57,9 @@ impl Member {
         poll_fn(|cx| {
             let turn = queue.lock().begin_turn(client, cx.waker());
             match turn {
-                Turn::Wait => return Poll::Pending,
-                Turn::Pause => ready!(pin!(yield_now()).poll(cx)),
-                Turn::Run => {}
+                Decision::Wait => return Poll::Pending,
+                Decision::Pause => ready!(pin!(yield_now()).poll(cx)),
+                Decision::Proceed => {}
             }
             let began = Instant::now();
             let poll = task.as_mut().poll(cx);

@@ -19,15 +19,15 @@ const EMPTY_MAX: usize = 1_024;
 #[derive(Debug)]
 pub(super) struct Ranges<T> {
     /// The entries by age. Each range is in only one of the three parts.
-    old: Run<T>,
-    recent: Run<T>,
+    old: SortedPart<T>,
+    recent: SortedPart<T>,
     buffered: Vec<Entry<T>>,
     count: usize,
 }
 
 /// A searchable part of the index.
 #[derive(Debug)]
-struct Run<T> {
+struct SortedPart<T> {
     /// The entries sorted by range, without duplicates.
     sorted: Vec<Entry<T>>,
     /// The search metadata of the implicit binary tree over `sorted`. Element `i` is the index of
@@ -46,8 +46,8 @@ struct Entry<T> {
 
 impl<T> Default for Ranges<T> {
     fn default() -> Ranges<T> {
-        let run = || Run { sorted: Vec::new(), max_ends: Vec::new() };
-        Ranges { old: run(), recent: run(), buffered: Vec::new(), count: 0 }
+        let part = || SortedPart { sorted: Vec::new(), max_ends: Vec::new() };
+        Ranges { old: part(), recent: part(), buffered: Vec::new(), count: 0 }
     }
 }
 
@@ -90,11 +90,11 @@ impl<T> Ranges<T> {
         taken: &mut Vec<T>,
     ) {
         let before = taken.len();
-        for run in [&mut self.old, &mut self.recent] {
+        for part in [&mut self.old, &mut self.recent] {
             let mut found = SmallVec::new();
-            run.find(0, run.sorted.len(), key, &mut found);
+            part.find(0, part.sorted.len(), key, &mut found);
             for at in found {
-                taken.extend(run.sorted[at].values.extract_if(.., |value| is_taken(value)));
+                taken.extend(part.sorted[at].values.extract_if(.., |value| is_taken(value)));
             }
         }
         for entry in self.buffered.iter_mut().filter(|entry| entry.range.contains(key)) {
@@ -117,7 +117,7 @@ impl<T> Ranges<T> {
     }
 
     fn entry(&mut self, range: &KeyRange) -> Option<&mut Entry<T>> {
-        for Run { sorted, .. } in [&mut self.old, &mut self.recent] {
+        for SortedPart { sorted, .. } in [&mut self.old, &mut self.recent] {
             if let Ok(at) = sorted.binary_search_by(|entry| compare(&entry.range, range)) {
                 return sorted.get_mut(at);
             }
@@ -166,8 +166,8 @@ impl<T> Ranges<T> {
     }
 }
 
-impl<T> Run<T> {
-    /// Moves `entries` into the run.
+impl<T> SortedPart<T> {
+    /// Moves `entries` into the part.
     fn merge(&mut self, entries: &mut Vec<Entry<T>>) {
         self.sorted.append(entries);
         // The sort is fast, because only the appended entries are out of order.

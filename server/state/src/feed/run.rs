@@ -17,7 +17,7 @@ use protocol::{ChangePosition, Expiry, RANGE_PAGE_BYTES_MAX};
 
 use crate::change_reader::ChangeRef;
 use crate::changes::Change;
-use crate::history::{MetaRun, RevisionMeta, meta_in};
+use crate::history::{MetaSpan, RevisionMeta, meta_in};
 use crate::item::{INLINE_BYTES_MAX, Item, ItemRef, VERSION_MAX, VersionWord};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::packing::{
@@ -79,7 +79,7 @@ pub struct Run {
     start: ChangePosition,
     end: ChangePosition,
     changes: Vec<RunChange>,
-    meta_runs: Vec<MetaRun>,
+    meta_spans: Vec<MetaSpan>,
     /// The offset of the previous items in `bytes`.
     previous_at: usize,
 }
@@ -87,7 +87,7 @@ pub struct Run {
 /// The changes of a run, with their previous items.
 pub(crate) struct WholeRun {
     pub(crate) changes: Vec<Change>,
-    pub(crate) meta_runs: Vec<MetaRun>,
+    pub(crate) meta_spans: Vec<MetaSpan>,
 }
 
 #[derive(Debug)]
@@ -211,7 +211,7 @@ impl Run {
 
     /// Returns the time and user of one of the run's revisions.
     pub fn meta(&self, revision: u64) -> RevisionMeta {
-        meta_in(&self.meta_runs, revision)
+        meta_in(&self.meta_spans, revision)
     }
 
     /// Iterates over the changes after a position, in order. They have no previous items.
@@ -314,7 +314,7 @@ impl Run {
             Ok(())
         });
         converted.map_err(InvalidRun)?;
-        Ok(WholeRun { changes, meta_runs: self.meta_runs })
+        Ok(WholeRun { changes, meta_spans: self.meta_spans })
     }
 
     fn read(bytes: Bytes) -> Result<Run, Problem> {
@@ -325,7 +325,7 @@ impl Run {
         let (start, end) = (read_position(reader)?, read_position(reader)?);
         // A change takes at least three bytes.
         let count = length(reader, bytes.len() / 3)?;
-        let (mut changes, mut meta_runs) = (Vec::with_capacity(count), Vec::new());
+        let (mut changes, mut meta_spans) = (Vec::with_capacity(count), Vec::new());
         let (mut key, mut context, mut at) = (Vec::new(), Context::default(), start);
         for _ in 0..count {
             let flags = reader.u8().ok_or(LENGTH_MISMATCH)?;
@@ -337,7 +337,7 @@ impl Run {
             at.changes += 1;
             if flags & HAS_META != 0 {
                 let meta = RevisionMeta { ms: varint(reader)?, user: varint(reader)? };
-                meta_runs.push(MetaRun { revision, meta });
+                meta_spans.push(MetaSpan { revision, meta });
             }
             read_key(reader, &mut key)?;
             let after = read_item(reader, bytes.len(), flags, revision, &mut context)?;
@@ -348,7 +348,7 @@ impl Run {
             return Err("its changes do not match its positions");
         }
         let previous_at = bytes.len() - reader.remaining();
-        Ok(Run { bytes, start, end, changes, meta_runs, previous_at })
+        Ok(Run { bytes, start, end, changes, meta_spans, previous_at })
     }
 
     fn read_previous(

@@ -4,7 +4,7 @@ use protocol::ChangePosition;
 
 use super::run::{EncodedRun, RunEncoder, RunSize};
 use crate::changes::SharedChanges;
-use crate::history::{MetaRun, RevisionMeta};
+use crate::history::{MetaSpan, RevisionMeta};
 
 /// A batch ends with the run that takes it to this many bytes, which bounds its memory.
 const BATCH_BYTES: usize = 4 << 20;
@@ -13,7 +13,7 @@ const BATCH_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub struct Unwritten {
     pub(super) changes: SharedChanges,
-    pub(super) meta_runs: Vec<MetaRun>,
+    pub(super) meta_spans: Vec<MetaSpan>,
     pub(super) first_number: u64,
     pub(super) start: ChangePosition,
     /// Whether the revision of the last change has further changes.
@@ -30,7 +30,8 @@ impl Unwritten {
     pub fn encode(&self, size: RunSize) -> Vec<EncodedRun> {
         let (mut runs, mut bytes) = (Vec::new(), 0);
         let mut encoder = RunEncoder::new(self.start);
-        let (mut meta_runs, mut meta) = (self.meta_runs.iter().peekable(), RevisionMeta::default());
+        let (mut meta_spans, mut meta) =
+            (self.meta_spans.iter().peekable(), RevisionMeta::default());
         for change in self.changes.iter() {
             let (key, revision) = (&*change.key.bytes(), change.revision());
             if encoder.is_full(size, revision, key.len()) {
@@ -43,7 +44,7 @@ impl Unwritten {
                 }
             }
             let after = Some(&change.after).filter(|item| !item.is_absent());
-            while let Some(next) = meta_runs.next_if(|next| next.revision <= revision) {
+            while let Some(next) = meta_spans.next_if(|next| next.revision <= revision) {
                 meta = next.meta;
             }
             encoder.put(key, revision, || meta, after.map(|item| item.to_ref()));

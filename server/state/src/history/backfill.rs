@@ -13,7 +13,7 @@ use engine::tree::Key;
 use engine::{Location, ValueBatch, value_footprint};
 
 use super::page::{InvalidHistory, Record};
-use super::{History, MetaRun, RevisionMeta};
+use super::{History, MetaSpan, RevisionMeta};
 use crate::changes::Change;
 use crate::item::{Item, VersionWord};
 use crate::keys::Keys;
@@ -237,9 +237,9 @@ impl Backfill {
             history.heap_bytes += change.heap_bytes();
             history.changes.push_front(change);
         }
-        match history.meta_runs.front_mut() {
-            Some(run) if run.meta == meta => run.revision = revision,
-            _ => history.meta_runs.push_front(MetaRun { revision, meta }),
+        match history.meta_spans.front_mut() {
+            Some(span) if span.meta == meta => span.revision = revision,
+            _ => history.meta_spans.push_front(MetaSpan { revision, meta }),
         }
         history.first_kept = history.changes.first();
         history.hold_from(revision);

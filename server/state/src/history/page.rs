@@ -8,7 +8,7 @@ use engine::bytes_reader::{Cursor, length_u32};
 use engine::{ValueRequest, crc};
 use protocol::ChangePosition;
 
-use super::{History, MetaRun, RevisionMeta, meta_in};
+use super::{History, MetaSpan, RevisionMeta, meta_in};
 use crate::changes::{Change, SharedChanges};
 use crate::command::KEY_BYTES_MAX;
 use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
@@ -42,7 +42,7 @@ pub enum NextPage {
 #[derive(Debug)]
 pub struct HistoryPage {
     changes: SharedChanges,
-    meta_runs: Vec<MetaRun>,
+    meta_spans: Vec<MetaSpan>,
     start: ChangePosition,
 }
 
@@ -83,7 +83,7 @@ impl History {
         let changes = first - self.changes.first_of(oldest);
         NextPage::Page(HistoryPage {
             changes: self.changes.share(first, count),
-            meta_runs: self.meta_runs_of(oldest, newest),
+            meta_spans: self.meta_spans_of(oldest, newest),
             start: ChangePosition { revision: oldest - 1, changes },
         })
     }
@@ -110,7 +110,7 @@ impl HistoryPage {
             put_words(&[revision, after.version_word.0], out);
             out.extend_from_slice(key);
             if is_first {
-                let RevisionMeta { ms, user } = meta_in(&self.meta_runs, revision);
+                let RevisionMeta { ms, user } = meta_in(&self.meta_spans, revision);
                 put_words(&[ms, user], out);
             }
             if before.is_absent() {

@@ -13,7 +13,7 @@ use hashbrown::HashTable;
 
 use crate::changes::{Change, Changes};
 use crate::history::backfill::follows;
-use crate::history::{History, MetaRun, RevisionMeta};
+use crate::history::{History, MetaSpan, RevisionMeta};
 use crate::item::Item;
 use crate::keys::Keys;
 use crate::snapshot::bitmap::Bitmap;
@@ -183,7 +183,7 @@ impl HistoryBuilder {
             );
         }
         if let Some(meta) = self.meta.take() {
-            self.history.record_meta(MetaRun { revision: after.mod_revision, meta });
+            self.history.record_meta(MetaSpan { revision: after.mod_revision, meta });
         }
         self.history.add(shared, before, after);
         Ok(())

@@ -94,14 +94,14 @@ impl<'a> WindowBuilder<'a> {
         WindowBuilder { partial, keys, revision, history, last_meta, last_revision, starts }
     }
 
-    fn add_run(&mut self, WholeRun { changes, meta_runs }: WholeRun) -> Result<(), InvalidRun> {
+    fn add_run(&mut self, WholeRun { changes, meta_spans }: WholeRun) -> Result<(), InvalidRun> {
         let missing = self.partial.kept_from()..self.partial.held_from();
         let mut changes = changes.into_iter();
         while let Some(group) = changes.as_slice().chunks(PREFETCH_GROUP).next() {
             self.prefetch(group);
             let group = changes.by_ref().take(PREFETCH_GROUP);
             for change in group.filter(|change| missing.contains(&change.revision())) {
-                self.add(meta_in(&meta_runs, change.revision()), change)?;
+                self.add(meta_in(&meta_spans, change.revision()), change)?;
             }
         }
         Ok(())

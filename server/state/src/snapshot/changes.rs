@@ -9,7 +9,7 @@ use super::bitmap::Bitmap;
 use super::packed::{Entry, EntryWriter, Links};
 use super::records::{self, Kind};
 use crate::changes::{Change, Changes};
-use crate::history::{History, MetaRuns, RevisionMeta};
+use crate::history::{History, MetaSpans, RevisionMeta};
 use crate::record_size::{self, ITEM_HEADER_BYTES, PREFIX_BYTES};
 
 /// An item stores the position of its change within the revision modulo this number.
@@ -21,7 +21,7 @@ const POSITIONS: u64 = 1 << 16;
 pub(super) struct ChangesView {
     held_from: u64,
     changes: Changes,
-    meta_runs: MetaRuns,
+    meta_spans: MetaSpans,
     cursor: Cursor,
     starts: Starts,
     /// The changes whose item a later change has replaced, counted from the first change.
@@ -86,19 +86,19 @@ impl Starts {
 struct Cursor {
     /// The number of changes that have been passed.
     changes: u64,
-    meta_runs: usize,
+    meta_spans: usize,
 }
 
 impl Cursor {
     /// Passes a change. Returns its time and user if they differ from those of the change before.
-    fn pass(&mut self, change: &Change, meta_runs: &MetaRuns) -> Option<RevisionMeta> {
+    fn pass(&mut self, change: &Change, meta_spans: &MetaSpans) -> Option<RevisionMeta> {
         self.changes += 1;
         let mut meta = None;
-        while let Some(run) = meta_runs.get(self.meta_runs)
-            && run.revision <= change.revision()
+        while let Some(span) = meta_spans.get(self.meta_spans)
+            && span.revision <= change.revision()
         {
-            meta = Some(run.meta);
-            self.meta_runs += 1;
+            meta = Some(span.meta);
+            self.meta_spans += 1;
         }
         meta
     }
@@ -111,7 +111,7 @@ impl ChangesView {
         ChangesView {
             held_from,
             changes: history.changes().since(history.changes().first_of(held_from)),
-            meta_runs: history.meta_runs().clone(),
+            meta_spans: history.meta_spans().clone(),
             ..ChangesView::default()
         }
     }
@@ -140,7 +140,7 @@ impl ChangesView {
             }
             self.distances
                 .push(u32::try_from(distance).expect("2^32 changes do not fit in memory"));
-            let meta = self.cursor.pass(change, &self.meta_runs);
+            let meta = self.cursor.pass(change, &self.meta_spans);
             self.snapshot_bytes += meta.map_or(0, records::revision_meta_bytes);
             self.snapshot_bytes += self.snapshot_bytes_of(change);
         }
@@ -212,7 +212,7 @@ impl ChangesView {
             *covered += record_size::change_bytes_max(change);
             let is_current =
                 !change.after.is_absent() && !self.replaced.contains(self.cursor.changes);
-            if let Some(meta) = self.cursor.pass(change, &self.meta_runs) {
+            if let Some(meta) = self.cursor.pass(change, &self.meta_spans) {
                 writer.put(Entry::RevisionMeta(meta), out);
             }
             let key = &*change.key.bytes();

@@ -51,9 +51,9 @@ pub(super) struct Client {
 
 /// What a connection that has work must do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Turn {
+pub(super) enum Decision {
     /// Run, and then call [`Queue::end_turn`].
-    Run,
+    Proceed,
     /// Let the other tasks run, and then ask again. The connection keeps its permit.
     Pause,
     /// Ask again when woken. Asking earlier is harmless.
@@ -73,15 +73,15 @@ impl<W: Clone> Queue<W> {
     }
 
     /// Takes a permit for the connection, or queues it.
-    pub(super) fn begin_turn(&mut self, client: &mut Client, waker: &W) -> Turn {
+    pub(super) fn begin_turn(&mut self, client: &mut Client, waker: &W) -> Decision {
         if let Some(at) = self.permit_of(Some(client.id)).or_else(|| self.permit_of(None)) {
             let permit = &mut self.permits[at];
             permit.holder = Some(client.id);
             if permit.used < SLICE {
-                return Turn::Run;
+                return Decision::Proceed;
             }
             permit.used = Duration::ZERO;
-            return Turn::Pause;
+            return Decision::Pause;
         }
         if !std::mem::replace(&mut client.has_joined, true) {
             let waiting = self.waiting.entry(client.host).or_default();
@@ -94,7 +94,7 @@ impl<W: Clone> Queue<W> {
                 waiting.push_back((client.id, waker.clone()));
             }
         }
-        Turn::Wait
+        Decision::Wait
     }
 
     /// Ends a turn that has taken `elapsed`. Returns the connection that the caller must wake.
@@ -203,11 +203,11 @@ mod tests {
                 return self.wake(next);
             }
             let turn = self.queue.begin_turn(client, &at);
-            assert!(*task == Task::Idle || (*task == Task::Waiting) == (turn == Turn::Wait));
+            assert!(*task == Task::Idle || (*task == Task::Waiting) == (turn == Decision::Wait));
             *task = match turn {
-                Turn::Run => Task::Running,
-                Turn::Pause => Task::Woken,
-                Turn::Wait => Task::Waiting,
+                Decision::Proceed => Task::Running,
+                Decision::Pause => Task::Woken,
+                Decision::Wait => Task::Waiting,
             };
         }
 
