@@ -61,6 +61,20 @@ impl MetadataKind {
         }
     }
 
+    /// Whether a record of this kind is an alarm. [`Metadata::has_alarm`] requires that the alarm
+    /// kinds are adjacent, and that `NoSpaceAlarm` is the first one.
+    fn is_alarm(self) -> bool {
+        match self {
+            MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm => true,
+            MetadataKind::Attributes
+            | MetadataKind::PeerUrls
+            | MetadataKind::Reservation
+            | MetadataKind::Retired
+            | MetadataKind::Priority
+            | MetadataKind::Retention => false,
+        }
+    }
+
     pub(crate) fn from_u8(number: u8) -> Option<MetadataKind> {
         MetadataKind::ALL.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -145,11 +159,9 @@ impl Metadata {
 
     /// Returns whether any alarm is active.
     pub fn has_alarm(&self) -> bool {
-        let is_alarm =
-            |kind| matches!(kind, MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm);
-        // The two kinds are adjacent, so one search finds either.
+        // The alarm kinds are adjacent, so one search finds any of them.
         let first = MetadataKey { kind: MetadataKind::NoSpaceAlarm, node: 0 };
-        self.0.range(first..).next().is_some_and(|(key, _)| is_alarm(key.kind))
+        self.0.range(first..).next().is_some_and(|(key, _)| key.kind.is_alarm())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -193,5 +205,23 @@ impl Metadata {
         }
         self.0.insert(key, value.into());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_alarm_is_found_among_records_of_all_other_kinds() {
+        for tested in MetadataKind::ALL {
+            let mut metadata = Metadata::default();
+            for kind in MetadataKind::ALL {
+                if kind == tested || !kind.is_alarm() {
+                    metadata.restore(MetadataKey { kind, node: 1 }, b"value").unwrap();
+                }
+            }
+            assert_eq!(metadata.has_alarm(), tested.is_alarm(), "{tested:?}");
+        }
     }
 }
