@@ -237,7 +237,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             repair: Repair::default(),
             disk_monitor: DiskMonitor::default(),
             timing: Timing::default(),
-            timing_log: TimingLog::new(options.raft.tick),
+            timing_log: TimingLog::default(),
             memory: MemoryBudget::new(options.memory),
             self_check: SelfCheck::new(options.reloads),
             promoter: Promoter::new(&options.raft),

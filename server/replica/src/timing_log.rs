@@ -16,20 +16,15 @@ enum Change {
 /// Remembers what has been logged.
 #[derive(Debug, Default)]
 pub(crate) struct TimingLog {
-    tick: Micros,
     election_timeout: Option<Micros>,
     stall_warnings: RateLimiter,
 }
 
 impl TimingLog {
-    /// Creates the log of a node whose ticks are `tick` apart.
-    pub(crate) fn new(tick: Micros) -> TimingLog {
-        TimingLog { tick, ..TimingLog::default() }
-    }
-
     /// Logs the changes since the previous tick.
     pub(crate) fn tick(&mut self, raft: &Raft, now: Micros) {
-        for change in self.changes(raft.election_timeout(), raft.disk_stall(), now) {
+        let tick = raft.config().tick;
+        for change in self.changes(raft.election_timeout(), raft.disk_stall(), tick, now) {
             match change {
                 Change::TimeoutRaised(timeout) => tracing::warn!(
                     timeout_ms = timeout.0 / 1000,
@@ -50,11 +45,12 @@ impl TimingLog {
         &mut self,
         timeout: Micros,
         stall: Micros,
+        tick: Micros,
         now: Micros,
     ) -> impl Iterator<Item = Change> + use<> {
         let previous = self.election_timeout.replace(timeout).unwrap_or(timeout);
         // Raft counts a whole tick for a write that began just before the tick.
-        let is_stalled = stall.since(self.tick) >= WRITE_LAG.base_us
+        let is_stalled = stall.since(tick) >= WRITE_LAG.base_us
             && self.stall_warnings.try_acquire(now).is_some();
         let changes = [
             (timeout > previous).then_some(Change::TimeoutRaised(timeout)),
@@ -75,7 +71,7 @@ mod tests {
         let mut log = TimingLog::default();
         let is_reported = |second: &u64| {
             let now = Micros(second * 1_000_000);
-            log.changes(Micros(9), now, now).eq([Change::DiskStalled(now)])
+            log.changes(Micros(9), now, Micros(0), now).eq([Change::DiskStalled(now)])
         };
         assert_eq!((0..25).filter(is_reported).collect::<Vec<_>>(), [1, 11, 21]);
     }
@@ -84,13 +80,13 @@ mod tests {
     #[test]
     fn write_that_spans_one_tick_is_no_stall() {
         let second = Micros(1_000_000);
-        assert_eq!(TimingLog::new(second).changes(Micros(9), second, second).count(), 0);
+        assert_eq!(TimingLog::default().changes(Micros(9), second, second, second).count(), 0);
     }
 
     #[test]
     fn each_change_of_the_election_timeout_is_reported_once() {
-        let mut log = TimingLog::default();
-        let changes = [5, 5, 8, 8, 5].map(|us| log.changes(Micros(us), Micros(0), Micros(0)));
+        let (mut log, zero) = (TimingLog::default(), Micros(0));
+        let changes = [5, 5, 8, 8, 5].map(|us| log.changes(Micros(us), zero, zero, zero));
         let expected = [Change::TimeoutRaised(Micros(8)), Change::TimeoutLowered(Micros(5))];
         assert_eq!(changes.into_iter().flatten().collect::<Vec<_>>(), expected);
     }
