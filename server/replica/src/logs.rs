@@ -28,7 +28,7 @@ const ROUND_MERGES_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct LogUpkeep {
     entry_bytes_max: usize,
-    /// The runs whose batches are being read, by the number of the read.
+    /// The groups whose batches are being read, by the number of the read.
     reading: BTreeMap<u64, MergeTask>,
     reads: u64,
     /// The merges whose batches have been read.
@@ -107,7 +107,7 @@ impl LogUpkeep {
             }
             Ok(command)
         });
-        // Retrying a run that cannot be merged would stop the log's producers in the end.
+        // Retrying a group that cannot be merged would stop the log's producers in the end.
         self.ready.push(merged.unwrap_or_else(|error| {
             let log = String::from_utf8_lossy(task.log());
             tracing::warn!(%log, %error, "some small batches of a log stay unmerged");

@@ -3,7 +3,7 @@
 //! ```text
 //! LOG_KEYS                          the root, which exists while the range holds logs
 //! LOG_KEYS 1 time name              a timer: when retention must trim the log
-//! LOG_KEYS 2 name 0 position        a task: a run of small batches to merge
+//! LOG_KEYS 2 name 0 position        a task: a group of small batches to merge
 //! LOG_KEYS name 0 1 position        a batch
 //! LOG_KEYS name 0 1 position 0      its mark
 //! LOG_KEYS name 0 2                 the head
@@ -117,7 +117,7 @@ impl<'a> LogKeys<'a> {
         joined(&[&[TIMERS], &position_digits(due_ms), self.0])
     }
 
-    /// Returns the key of the task for the run that ends at `position`.
+    /// Returns the key of the task for the group that ends at `position`.
     pub(crate) fn task(self, position: u64) -> LogKey {
         joined(&[&[TASKS], self.0, &[0], &position_digits(position)])
     }
@@ -135,7 +135,7 @@ pub(crate) fn parse_timer(key: &[u8]) -> Option<(u64, LogKeys<'_>)> {
     Some((number(digits)?, LogKeys(name))).filter(|_| is_log_name(name))
 }
 
-/// Decodes the key of a task into its log and the last position of its run.
+/// Decodes the key of a task into its log and the last position of its group.
 pub(crate) fn parse_task(key: &[u8]) -> Option<(LogKeys<'_>, u64)> {
     let (log, digits) = LogKeys::split(key.strip_prefix(LOG_KEYS)?.strip_prefix(&[TASKS])?)?;
     let position = number(digits).filter(|it| i64::try_from(*it).is_ok())?;

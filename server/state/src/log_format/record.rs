@@ -68,8 +68,8 @@ pub(crate) struct Mark {
     pub(crate) messages_end: u64,
     /// The size of the batches up to the end of this one, since the log was last empty.
     pub(crate) bytes_end: u64,
-    /// The position of the first batch in this batch's run, or 0 if the batch is large or merged.
-    pub(crate) run: u64,
+    /// The position of the first batch in this batch's group, or 0 if the batch is large or merged.
+    pub(crate) group: u64,
     pub(crate) messages: u32,
     pub(crate) bytes: u32,
 }
@@ -134,16 +134,16 @@ impl Mark {
             self.time_ms,
             self.messages_end,
             self.bytes_end,
-            self.run,
+            self.group,
             sizes,
         ])
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Mark> {
-        let [first, time_ms, messages_end, bytes_end, run, sizes] = decode_words(value)?;
+        let [first, time_ms, messages_end, bytes_end, group, sizes] = decode_words(value)?;
         let (messages, bytes) = (sizes & u64::from(u32::MAX), sizes >> 32);
         let (messages, bytes) = (u32::try_from(messages).ok()?, u32::try_from(bytes).ok()?);
-        Some(Mark { first, time_ms, messages_end, bytes_end, run, messages, bytes })
+        Some(Mark { first, time_ms, messages_end, bytes_end, group, messages, bytes })
     }
 
     /// Returns the size of the batches from the one of `first` to this one.

@@ -14,11 +14,11 @@ use crate::log_view::{LogView, inline};
 use crate::operation::{LogOpcode, OperationWriter};
 use crate::value::ValueRef;
 
-/// A run of small batches that waits to be merged.
+/// A group of small batches that waits to be merged.
 #[derive(Clone, Debug)]
 pub struct MergeTask {
     log: Bytes,
-    /// The position of the run's last batch.
+    /// The position of the group's last batch.
     position: u64,
     /// The mod revision of the task's key.
     revision: u64,
@@ -74,7 +74,7 @@ impl State {
         )
     }
 
-    /// Iterates over all runs that wait to be merged, from the first log after `name` on.
+    /// Iterates over all groups that wait to be merged, from the first log after `name` on.
     pub fn merge_tasks(&self, name: &[u8]) -> impl Iterator<Item = MergeTask> {
         let ([start, end], [_, middle]) = (bounds(TASKS), LogKeys(name).tasks());
         let keys = &self.store.keys;
@@ -82,8 +82,8 @@ impl State {
             |(key, item)| {
                 let key = key.bytes();
                 let ((log, position), start) = (parse_task(&key)?, inline(item).try_into().ok()?);
-                let run = u64::from_le_bytes(start)..=position;
-                Some(MergeTask::new(&self.changeable_log(log)?, run, item.mod_revision))
+                let group = u64::from_le_bytes(start)..=position;
+                Some(MergeTask::new(&self.changeable_log(log)?, group, item.mod_revision))
             },
         )
     }
@@ -96,9 +96,10 @@ impl State {
 }
 
 impl MergeTask {
-    fn new(view: &LogView<'_>, run: std::ops::RangeInclusive<u64>, revision: u64) -> MergeTask {
+    fn new(view: &LogView<'_>, group: std::ops::RangeInclusive<u64>, revision: u64) -> MergeTask {
         let (mut batches, mut wanted) = (Vec::new(), Vec::new());
-        for batch in view.batches_from(*run.start()).take_while(|it| run.contains(&it.position)) {
+        for batch in view.batches_from(*group.start()).take_while(|it| group.contains(&it.position))
+        {
             wanted.extend(batch.item.value_request(view.batch_key(batch.position).as_ref()));
             let value = match batch.item.value {
                 ValueRef::Inline(value) => Some(Bytes::copy_from_slice(value)),
@@ -108,7 +109,7 @@ impl MergeTask {
         }
         MergeTask {
             log: Bytes::copy_from_slice(view.name()),
-            position: *run.end(),
+            position: *group.end(),
             revision,
             batches,
             wanted,
@@ -120,7 +121,7 @@ impl MergeTask {
         &self.log
     }
 
-    /// Returns the command that merges the run, given the values of the reads that were `wanted`.
+    /// Returns the command that merges the group, given the values of the reads that were `wanted`.
     pub fn merge(&self, values: &[Bytes]) -> Result<Command, BatchError> {
         let [(start, ..), _, ..] = self.batches[..] else { return Ok(self.skip()) };
         let mut values = values.iter();
@@ -131,7 +132,7 @@ impl MergeTask {
         Ok(self.command(&merge_batches(&batches)?, start))
     }
 
-    /// Returns the command that ends the task, and leaves the run as it is.
+    /// Returns the command that ends the task, and leaves the group as it is.
     pub fn skip(&self) -> Command {
         self.command(&[], 0)
     }

@@ -49,8 +49,8 @@ pub enum LogOpcode {
     FinishRestore = 11,
     /// Deletes the batches that exceed the retention limits.
     Expire = 12,
-    /// Replaces a run with one batch, or leaves it as it is if the value is empty. Arguments: the
-    /// position of the run's first batch, and the mod revision of its task.
+    /// Replaces a group with one batch, or leaves it as it is if the value is empty. Arguments: the
+    /// position of the group's first batch, and the mod revision of its task.
     Merge = 13,
 }
 

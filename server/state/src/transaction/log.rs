@@ -7,8 +7,9 @@
 //! - An operation that deletes many keys does so last, and may pause. When it is executed again, it
 //!   changes nothing before that delete.
 //!
-//! Consecutive small batches form a *run*. The append that does not fit into a run leaves a task for
-//! it, and the leader then merges the run into one batch. The limits below are part of the format.
+//! Consecutive small batches form a merge *group*. An append that does not fit into the current
+//! group stores a merge task for that group, and the leader then merges the group into one batch.
+//! The limits below are part of the format.
 
 use protocol::{
     Batch, CURSOR_WINDOW, CursorKind, Expiry, LOG_CONSUMERS_MAX, LogRetention, position_digits,
@@ -31,11 +32,11 @@ use crate::rbac::{RESERVED_KEYS, Record};
 
 /// A batch of this size or more is never merged: its keys take 1% as much memory as it takes disk.
 const LARGE_BATCH_BYTES: u32 = 32 << 10;
-const RUN_BATCHES_MAX: u64 = 512;
-const RUN_BYTES_MAX: u64 = 256 << 10;
-/// A run spans at most this fraction (1/N) of a retention limit, because retention deletes whole
+const GROUP_BATCHES_MAX: u64 = 512;
+const GROUP_BYTES_MAX: u64 = 256 << 10;
+/// A group spans at most this fraction (1/N) of a retention limit, because retention deletes whole
 /// batches.
-const RUN_RETENTION_DIVISOR: u64 = 8;
+const GROUP_RETENTION_DIVISOR: u64 = 8;
 /// While a log has this many tasks, an append that would add another must wait.
 const TASKS_MAX: u64 = 64;
 /// How long the cursor of a producer without a name outlives its last use.
@@ -237,16 +238,17 @@ impl Execution<'_, '_> {
             time_ms: time_ms.max(before.time_ms),
             messages_end: before.messages_end.saturating_add(summary.count),
             bytes_end: before.bytes_end.saturating_add(bytes.into()),
-            run: if bytes < LARGE_BATCH_BYTES { position } else { 0 },
+            group: if bytes < LARGE_BATCH_BYTES { position } else { 0 },
             messages: u32::try_from(summary.count).expect("a message takes at least one byte"),
             bytes,
         };
-        let run = Some(before.run).filter(|run| *run != 0).and_then(|run| view.batch_from(run));
-        if let Some((start, last)) = run.zip(last) {
+        let group =
+            Some(before.group).filter(|group| *group != 0).and_then(|group| view.batch_from(group));
+        if let Some((start, last)) = group.zip(last) {
             let (batches, start_position) =
                 (view.count_batches_from(start.position), start.position);
-            if mark.run != 0 && batches < RUN_BATCHES_MAX && fits_run(&view, &start, &mark) {
-                mark.run = start_position;
+            if mark.group != 0 && batches < GROUP_BATCHES_MAX && fits_group(&view, &start, &mark) {
+                mark.group = start_position;
             } else if batches > 1 {
                 let [tasks, end] = log.tasks();
                 if !view.is_restoring() && self.edit.keys().count(&tasks, Some(&end)) >= TASKS_MAX {
@@ -264,8 +266,8 @@ impl Execution<'_, '_> {
         Ok(first)
     }
 
-    /// Replaces a run with its merged batch. If a trim has shortened the run since the leader read
-    /// it, the task stays, and the leader reads the rest again.
+    /// Replaces a group with its merged batch. If a trim has shortened the group since the leader
+    /// read it, the task stays, and the leader reads the rest again.
     fn merge(&mut self, placed: &LocatedOperation<'_>, operation: &LogOperation<'_>) {
         let (log, Part::Batch(position)) = operation.target() else { return };
         let ([start, revision, _], task) = (operation.arguments, log.task(position));
@@ -279,7 +281,7 @@ impl Execution<'_, '_> {
             let total = |total: u64| u32::try_from(total).unwrap_or(u32::MAX);
             let merged = Mark {
                 first: first.first,
-                run: 0,
+                group: 0,
                 messages: total(last.messages_after(&first).saturating_add(first.messages.into())),
                 bytes: total(last.bytes_since(&first)),
                 ..last
@@ -457,11 +459,11 @@ impl Execution<'_, '_> {
     }
 }
 
-/// Returns whether the run that begins with `start` has room for the batch of `mark`.
-fn fits_run(view: &LogView<'_>, start: &BatchRef<'_>, mark: &Mark) -> bool {
+/// Returns whether the group that begins with `start` has room for the batch of `mark`.
+fn fits_group(view: &LogView<'_>, start: &BatchRef<'_>, mark: &Mark) -> bool {
     let LogRetention { age_ms, bytes } = view.head.retention;
-    let share = |limit| if limit == 0 { u64::MAX } else { limit / RUN_RETENTION_DIVISOR };
-    mark.bytes_since(&start.mark) <= RUN_BYTES_MAX.min(share(bytes))
+    let share = |limit| if limit == 0 { u64::MAX } else { limit / GROUP_RETENTION_DIVISOR };
+    mark.bytes_since(&start.mark) <= GROUP_BYTES_MAX.min(share(bytes))
         && mark.time_ms.saturating_sub(start.mark.time_ms) <= share(age_ms)
 }
 

@@ -76,7 +76,7 @@ impl Pair {
         (self.node.state.revision(), progress)
     }
 
-    /// Returns the merge of the first run that waits for one.
+    /// Returns the merge of the first group that waits for one.
     fn next_merge(&self) -> Option<Command> {
         let task = self.node.state.merge_tasks(b"").next()?;
         let values: Vec<_> = task.wanted.iter().map(|it| self.node.log.read(it)).collect();
@@ -390,7 +390,7 @@ fn producer_without_a_name_learns_that_its_log_was_deleted() {
     }
 }
 
-/// Regression: the tasks of discarded runs delayed the appends of a log with a small limit.
+/// Regression: the tasks of discarded groups delayed the appends of a log with a small limit.
 #[test]
 fn retention_ends_the_merges_of_the_runs_that_it_discards() {
     let mut pair = Pair::new();
