@@ -204,7 +204,8 @@ impl Pipeline {
     /// Adds an append of a record. See [`Client::append`]. Its result is a transaction that has
     /// [created](crate::OperationResult::Created) the record's key.
     ///
-    /// The records of a pipeline may be stored in any order. [`Client::append_batch`] keeps it.
+    /// The records of a pipeline may be stored in any order. [`Client::append_batch`] preserves the
+    /// order.
     pub fn append(&mut self, prefix: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Pipeline {
         let (prefix, value) = (self.arena.copy(prefix.as_ref()), self.arena.copy(value.as_ref()));
         self.appends.push(self.requests.len());

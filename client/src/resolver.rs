@@ -22,7 +22,7 @@ use crate::core::HEDGE_AFTER_US;
 
 /// The number of cached lookups at which the completed ones are forgotten.
 const LOOKUPS_MAX: usize = 1_024;
-/// The number of unanswered addresses from which the oldest is forgotten.
+/// The maximum number of unanswered addresses that are remembered. The oldest is evicted first.
 const UNANSWERED_MAX: usize = 64;
 
 /// The latest DNS lookup for each `host:port` endpoint.

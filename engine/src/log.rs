@@ -142,7 +142,7 @@ pub(crate) struct Log {
     marks_start: bool,
     /// The newest log start that a start mark or a segment header records.
     marked_start: u64,
-    /// That record is durable once the frame with this sequence number is.
+    /// The sequence number of the frame that makes `marked_start` durable.
     marked_start_seq: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
@@ -624,7 +624,7 @@ impl Log {
         cache: &mut dyn FrameCache,
     ) -> Option<BuiltFrame> {
         self.skip_empty_writes(acknowledged);
-        // The mark overtakes the queue, which may be waiting for space.
+        // Write the start mark ahead of the queued items, which may be waiting for space.
         if self.lacks_start_mark() && self.in_flight.len() < self.frames_max() {
             let rolls = !self.has_room(BLOCK_BYTES);
             return self.start(now_us, rolls, ready_slot, FrameKind::Note, cache);
@@ -971,9 +971,11 @@ impl Log {
 
     /// Releases the segments that the log no longer needs. Returns whether there were any.
     ///
-    /// A log that marks its start waits for the mark, and like any log for an open segment. Either
-    /// may need a slot, so it does not wait if it `lacks_slot`. Without an open segment, it keeps
-    /// the newest one, and recovery accepts the loss of earlier ones if it `has_sole_checkpoint`.
+    /// Normally the log first waits until it has an open segment and, if it marks its start, until
+    /// the start mark is durable. Both may need a free slot, so a log that marks its start does not
+    /// wait if it `lacks_slot`. Without an open segment, it then keeps the newest segment, and
+    /// releases the earlier ones only if it `has_sole_checkpoint`, because only then does recovery
+    /// accept their loss.
     pub(crate) fn release_segments(&mut self, lacks_slot: bool, has_sole_checkpoint: bool) -> bool {
         let may_release = match self.writer.segment() {
             Some(open) => {

@@ -159,8 +159,8 @@ mutants! {
     DeferredDespiteDamage,
     /// Recovery skips old log although a checkpoint is corrupt or missing (pitfall P12).
     DeferredAfterFallback,
-    /// With one valid checkpoint, recovery requires log that the other one had released (pitfall
-    /// P16).
+    /// After one of the two checkpoints is lost, recovery requires log segments that the remaining
+    /// checkpoint does not need, and whose files may have been reused (pitfall P16).
     ReleasedLogRequired,
     /// Log files are reused while a power loss could restore a checkpoint that needs them (pitfall
     /// P16).

@@ -41,7 +41,8 @@ pub const CURSOR_WINDOW: usize = 5;
 /// What a log operation adds to the size of its request, apart from its batch, in bytes.
 pub const LOG_OPERATION_BYTES: usize = 768;
 
-/// This many log operations of a request count only with their batches.
+/// The number of log operations per request that are exempt from [`LOG_OPERATION_BYTES`]. Only
+/// their batches count toward the size limit.
 const EXEMPT_OPERATIONS: usize = 3;
 
 /// A request that writes, reads or lists logs.

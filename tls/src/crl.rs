@@ -48,7 +48,7 @@ pub struct RevocationList {
     signer: OnceLock<Vec<u8>>,
 }
 
-/// Whether a CA can take a revocation back.
+/// Whether a revocation is permanent, or a hold that the CA can lift.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reason {
     Permanent,

@@ -17,7 +17,7 @@ const CONVERT: &str = "give all lists as PEM in one text encoding, for example w
 
 /// The base64 of a DER sequence of more than 127 bytes, such as a list, starts with these letters.
 const BASE64_START: &str = "MI";
-/// A word of this length that starts like a list is taken for one.
+/// A word of this length or more that starts with [`BASE64_START`] is assumed to be a list.
 const BASE64_WORD_BYTES_MIN: usize = 32;
 
 /// Calls `parse` with each list of a file. Its error is a phrase that follows "the list".
@@ -90,7 +90,7 @@ fn is_part_of_list(line: &str) -> bool {
         || words.any(|word| word.starts_with(BASE64_START) && word.len() >= BASE64_WORD_BYTES_MIN)
 }
 
-/// Decodes each group of four letters by itself, because every list may end with padding.
+/// Decodes each group of four letters separately, because every list may end with padding.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let letters: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
     let mut bytes = Vec::new();

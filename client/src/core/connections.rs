@@ -339,7 +339,8 @@ impl Core {
     }
 
     /// Handles a silent connection as failed, but keeps it open for the writes that cannot be
-    /// repeated, because the node may only be paused. Each further ping timeout reviews that.
+    /// repeated, because the node may only be paused. The decision is made again at each further
+    /// ping timeout.
     fn drain_conn(&mut self, now: Micros, conn: ConnId) {
         if !self.conn(conn).is_draining {
             let (reason, why) = (CloseReason::Unresponsive, Phase::Ready.stall_message());

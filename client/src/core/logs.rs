@@ -64,7 +64,8 @@ pub fn log_response(response: Response) -> Result<LogResponse, Error> {
     Err(Error::UnexpectedReply { problem })
 }
 
-/// Returns a request that the core queues and prioritizes as it should `log`. It is never sent.
+/// Returns a placeholder request, which gives the call the queue and the priority that `log` needs.
+/// The placeholder is never sent.
 pub(crate) fn stand_in(log: &LogRequest) -> Request {
     if let LogRequest::Write(write) = log {
         Request::Transaction { origin: write.origin, operations: Vec::new() }

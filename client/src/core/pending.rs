@@ -78,8 +78,8 @@ impl Pending {
         self.endpoint.is_none() && self.is_idempotent()
     }
 
-    /// Returns whether the call stays on a silent connection, because only the response there can
-    /// tell its outcome.
+    /// Returns whether the call stays on a silent connection, because only the response on that
+    /// connection can reveal its outcome.
     pub(super) fn outlasts_silence(&self) -> bool {
         self.endpoint.is_none() && !self.is_idempotent()
     }
@@ -88,9 +88,9 @@ impl Pending {
         self.log_write().map_or_else(|| self.request.is_idempotent(), LogWrite::is_idempotent)
     }
 
-    /// Returns whether the call is retried after `refusal`, although that error is final. Nodes
-    /// reject a login between the two steps of a rotation. A session survives that, so its releases
-    /// and the open watches do too.
+    /// Returns whether the call is retried after `refusal`, although that error is final. Nodes may
+    /// reject a login while a credential is being rotated. A session survives that, so its lock
+    /// releases and the open watches are retried too.
     pub(super) fn outlasts(&self, refusal: &Refusal) -> bool {
         refusal.code == ErrorCode::Unauthenticated
             && (self.frees_lock() || self.role.belongs_to_watch())

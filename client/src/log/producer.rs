@@ -320,7 +320,7 @@ impl Queue {
     }
 }
 
-/// Frees the mutex, and then wakes the sender.
+/// Releases the mutex, and then wakes the sender.
 fn wake_sender(mut queue: MutexGuard<'_, Queue>) {
     queue.is_idle = false;
     let sender = queue.sender.take();

@@ -68,7 +68,8 @@ impl Shared {
             if let LogRequest::Write(write) = &**log {
                 bytes += write.batch_bytes() + Tally::of(&write.operations).bytes;
             } else if matches!(&**log, LogRequest::Read(read) if read.wait) {
-                // A long poll has the limit of watches, and must not hold up other calls.
+                // A long poll counts against the limit on watches instead, so that it does not
+                // block other calls.
                 return 0;
             }
         }

@@ -40,9 +40,10 @@ use crate::types::CheckpointInfo;
 pub(crate) struct Forecast {
     /// The caller's bound on the body size of the next checkpoint.
     bound: u64,
-    /// That bound for the newest checkpoint; `None` until the caller has stated one for its state.
+    /// The value of `bound` for the newest checkpoint; `None` until the caller has stated a bound
+    /// for that checkpoint's state.
     bound_of_newest: Option<u64>,
-    /// That bound when the running local checkpoint began.
+    /// The value of `bound` when the running local checkpoint began.
     bound_of_running: u64,
 }
 
@@ -73,7 +74,8 @@ impl Forecast {
     /// Returns by how many bytes the `kept` checkpoints exceed the bound.
     pub(crate) fn oversize_bytes(&self, kept: &[CheckpointInfo]) -> u64 {
         let next = self.next_bytes(kept);
-        // A third checkpoint is being read, and later ones do not replace it.
+        // Ignore a third checkpoint: it is kept only for a reader, so new checkpoints do not free
+        // it.
         let sizes = kept.iter().take(RETAINED_COUNT).map(|info| file_bytes(info.stored_bytes()));
         sizes.map(|bytes| bytes.saturating_sub(next)).sum()
     }
@@ -94,7 +96,7 @@ fn file_bytes(stored_bytes: u64) -> u64 {
     if stored_bytes == 0 { 0 } else { file_bytes_of(stored_bytes).unwrap_or(u64::MAX) }
 }
 
-/// What the last attempt to extend the spare file has lacked.
+/// The space that was unavailable in the last attempt to extend the spare file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lack {
     /// Space for the margin. The needed size may still fit.
@@ -354,7 +356,8 @@ impl Spare {
             (State::Creating, Err(_)) if is_full => self.state = State::Missing,
             (State::Growing { from, .. }, Err(_)) if is_full => self.state = State::Ready(from),
             (State::Growing { from, bytes }, Ok(_)) => {
-                // Lending space ends no shortage.
+                // If the file was shrunk to lend space, the earlier failure to extend it still
+                // holds.
                 self.failure.take_if(|_| bytes >= from.bytes);
                 self.state = State::Ready(SpareFile { file: from.file, bytes });
             }

@@ -25,7 +25,8 @@ use crate::names::{CheckpointName, checkpoint_name, slot_number};
 const SECTOR_BYTES: usize = 512;
 const BLANK_SECTOR: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
 
-/// The tweak of application data in `META`: that of a slot with a number that no slot can have.
+/// The cipher tweak for the application data in `META`. It uses an impossible slot number, so it
+/// differs from the tweak of every log block.
 const META_TWEAK: u128 = (u64::MAX as u128) << 64;
 
 /// A disk that encrypts its files once it has a cipher.

@@ -83,8 +83,8 @@ impl AnyDisk {
         Monitor::new(self.dir(), options)
     }
 
-    /// Keeps the log files from taking the last `count` descriptors of the limit on open files. By
-    /// default, they leave an eighth. Existing log files are always opened.
+    /// Prevents the log files from taking the last `count` descriptors of the limit on open files.
+    /// By default, they leave an eighth. Existing log files are always opened.
     pub fn leave_descriptors(&self, count: u64) {
         self.dir().log_files.leave(count);
     }

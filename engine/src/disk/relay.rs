@@ -113,7 +113,7 @@ impl Relay {
         self.queues.lock().completed.push(Completion { tag, result });
     }
 
-    /// Leaves a claimed operation to the backend after all.
+    /// Hands a claimed operation to the backend, instead of running it on this thread.
     pub(crate) fn pass_on(&self, call: Call) {
         let Call { class, tag, op, file } = call;
         drop(file);

@@ -144,7 +144,8 @@ impl<D: Disk> Engine<D> {
         self.meta_updates.request = Some(Request::Running { change, may_borrow });
     }
 
-    /// Advances the caller's change, if the update that has ended was its own.
+    /// Handles the end of an update of `META`, if the caller's [`MetaChange`] had started it. After
+    /// a first failure, borrows space from the spare file and tries again.
     fn end_meta_change(&mut self, is_durable: bool) {
         let request = &mut self.meta_updates.request;
         let Some(Request::Running { change, may_borrow }) =

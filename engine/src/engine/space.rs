@@ -28,11 +28,12 @@ use crate::values::writer::ValueLog;
 /// Which free slots go back to the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Returns {
-    /// None, so that release 0.1.5 can still open the directory.
+    /// No slots, so that release 0.1.5 can still open the directory.
     Forbidden,
-    /// Those that the log's demand does not justify.
+    /// The free slots beyond the log's recent demand.
     Surplus,
-    /// All beyond the preallocation target, because a checkpoint has found the disk full.
+    /// All free slots beyond the preallocation target, because a checkpoint has found the disk
+    /// full.
     All,
 }
 
@@ -63,7 +64,8 @@ impl<D: Disk> Engine<D> {
             }
             SpaceLevel::Low => {
                 let budget = self.gauge.budget_bytes_left(self.log.consumed_bytes());
-                // Without a further slot, half of the segment's last quarter stays for Raft.
+                // If no further slot is available, reserve the last eighth of the segment for
+                // Raft's own entries.
                 let left = self.log.open_bytes_left().saturating_sub(slot_bytes / 8);
                 if self.slots.is_exhausted() { budget.min(left) } else { budget }
             }

@@ -1,8 +1,8 @@
 //! The start mark: the log start, in the padding of a NOTE frame. It makes a purge durable before
 //! the next segment header records it.
 //!
-//! Like the [commit mark](super::commit_mark) before it, the mark is no part of its frame's
-//! validity, and releases without it ignore it. Every later NOTE repeats it.
+//! Like the [commit mark](super::commit_mark) before it, the start mark does not affect the
+//! validity of its frame, and earlier releases ignore it. Every later NOTE repeats it.
 
 #![deny(clippy::indexing_slicing)]
 

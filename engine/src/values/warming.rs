@@ -69,7 +69,7 @@ pub(crate) struct Warming {
     buf: Option<AlignedBuf>,
     /// The memory of evicted segments, oldest first.
     spares: VecDeque<SpareMemory>,
-    /// The log file whose copy gives way to the next new segment, if the budget cannot hold both.
+    /// The log file whose copy is evicted for the next new segment, if the budget cannot hold both.
     victim: Option<u32>,
 }
 

@@ -282,7 +282,8 @@ impl<D: Disk> Driver<D> {
 
     fn turn_engine(&self, state: &mut State<D>) {
         self.handle_events(state);
-        // Entries leave the queue only for an engine that can write them, so that its limit holds.
+        // Take entries only if the engine can write them at once. Otherwise they would pile up in
+        // the engine, and escape the size limit of the commit queue.
         if state.failure.is_none()
             && state.engine.queued_bytes() == 0
             && let Some(taken) = self.commit.take_requested(state.engine.in_flight())
@@ -293,7 +294,8 @@ impl<D: Disk> Driver<D> {
         if let Some(error) = &state.failure {
             self.waiters.end(error, &mut state.woken);
         } else if let Some(error) = state.obstacle() {
-            // In this order, a concurrent request either fails here or causes another turn.
+            // Cancel the request before failing the writers, so that a concurrent request either
+            // fails here or causes another turn.
             self.commit.cancel_request();
             self.waiters.fail_writers(0, &error, &mut state.woken);
         }

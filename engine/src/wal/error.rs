@@ -68,7 +68,8 @@ pub enum Error {
     TooLarge {
         /// The size of the payload.
         bytes: usize,
-        /// The limit. That of an entry follows from [`slot_bytes`](super::Options::slot_bytes).
+        /// The size limit. For an entry, it follows from
+        /// [`slot_bytes`](super::Options::slot_bytes).
         bytes_max: usize,
     },
     /// The batch is larger than one write can be, so it cannot be atomic.

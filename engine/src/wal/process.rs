@@ -1,5 +1,5 @@
-//! Tells the process that has opened a log from a forked copy of it. The copy has no background
-//! thread, and must not write to its parent's files.
+//! Distinguishes the process that has opened a log from a forked copy of that process. The copy has
+//! no background thread, and must not write to its parent's files.
 
 use std::{io, process};
 

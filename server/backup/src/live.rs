@@ -127,7 +127,8 @@ pub(crate) fn run(
                 apply(args, connect, &difference, logs.as_ref(), positions, &mut applied, noun)
             });
     } else if let Some(prefix) = args.prefix.as_ref().filter(|_| !args.dry_run && !is_own) {
-        // The source may have trimmed all records, while its readers store positions elsewhere.
+        // Advance the positions even though nothing was written. The source may have trimmed all
+        // its records, while its readers still remember their positions.
         result = block_on(async {
             positions.advance(&connect.cluster()?.client, prefix.as_bytes()).await
         });

@@ -15,7 +15,7 @@ use support::clock::Clock;
 
 use crate::RETRY_TIMEOUT;
 
-/// How far the positions of a copy's source had come.
+/// The highest positions that the source cluster of a copy had assigned.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopiedPositions {
     /// The source's counter, or the highest copied key that has the form of a record.

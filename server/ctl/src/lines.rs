@@ -16,7 +16,7 @@ use crate::signals::exit_of;
 
 mod utf16;
 
-/// The size of the input buffer, and so of the lines that follow the first one of a batch.
+/// The size of the input buffer. It also bounds the total size of a batch's lines after the first.
 const BUFFER_BYTES: usize = 64 << 10;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

@@ -29,7 +29,7 @@ pub(crate) fn explain(failure: Failure) -> Failure {
     if steps.is_empty() {
         return failure;
     }
-    // The certainty in the message is that of the last request alone.
+    // Remove the certainty from the message, because it applies only to the last request.
     let (alone, after_code) =
         (format!(" ({})", Certainty::NotDone), format!(", {})", Certainty::NotDone));
     let cause = failure.message.replace(&alone, "").replace(&after_code, ")");

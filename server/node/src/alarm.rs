@@ -38,7 +38,8 @@ impl Alarm {
             return Poll::Ready(());
         }
         self.timer.as_mut().reset(Instant::now() + Duration::from_micros(due.since(now())));
-        // A task without budget would get `Pending`, but the timer would not keep its waker.
+        // Bypass Tokio's cooperative budget. A task that has used it up would get `Pending`, but
+        // the timer would not register its waker.
         let poll = Pin::new(&mut unconstrained(self.timer.as_mut())).poll(cx);
         self.set_for = poll.is_pending().then_some(due);
         poll

@@ -126,7 +126,7 @@ pub(crate) struct Checkpointer {
     space_failures: u32,
     /// Whether the running checkpoint omits the changes that no run holds.
     omits_history: bool,
-    /// Whether the newest checkpoint has omitted them.
+    /// Whether the newest checkpoint has omitted the changes that no run holds.
     lacks_history: bool,
     /// The index of each recent checkpoint that has much history, and the percentage of its size
     /// that the history takes.
@@ -294,7 +294,8 @@ impl Checkpointer {
             let view = state.view();
             let history_bytes = view.bytes_max().saturating_sub(state.smallest_view_bytes());
             let is_large = history_bytes >= cx.engine.meta().slot_bytes / 4;
-            // On a low disk, history in checkpoints gives way to new data, as runs do.
+            // When disk space is low, new data takes priority over the history in checkpoints, as
+            // it does over runs.
             let is_low = cx.engine.space_level() != SpaceLevel::Plenty;
             self.omits_history = self.space_failures >= 2 || is_large && is_low;
             let kept = cx.engine.checkpoints();

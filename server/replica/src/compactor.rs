@@ -10,7 +10,8 @@
 //!
 //! These rules set the floor of the window, within the [retention] of the cluster. The feed has
 //! [its own](feed_limits). A [shortage] of disk space never moves the floor of the feed. It moves
-//! that of the window only while the window keeps old values, whose changes stay in the feed.
+//! the floor of the window only while the window retains old values. The compacted changes stay in
+//! the feed.
 
 use std::mem;
 
@@ -181,7 +182,7 @@ impl Compactor {
     }
 
     /// Returns a compaction command if this node is the leader and the history exceeds the
-    /// retention limits. Low disk space or memory tightens those of the window.
+    /// retention limits. Low disk space or memory tightens the limits of the window.
     pub(crate) fn due_compaction(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -251,7 +252,7 @@ impl Compactor {
             since_ms: limits.feed_since_ms.unwrap_or(0),
             released_below,
             ended_leases: fitting.unwrap_or(u64::MAX).max(ENDED_LEASES_MIN).min(changes),
-            // A new leader has the members' size reports once it knows their pins.
+            // By the time a new leader knows the members' pins, it also has their size reports.
             fits_from: self.size_limit.floor(cx, &state, limits.feed_bytes, are_pins_known),
             has_length: limits.feed_since_ms.is_some() || limits.revisions < u64::MAX,
         };
@@ -275,7 +276,7 @@ impl Compactor {
     ) -> Option<u64> {
         let is_short = self.shortage.remains() && !has_successor(cx.raft)
             || refuses_growth(cx.raft, cx.engine);
-        // Below this level, a member may need space for the whole window in its checkpoints.
+        // Below `CAPACITY_LEVEL`, a member may need space for the whole window in its checkpoints.
         let takes_space = state.feed().window_keeps_values() || state.level() < CAPACITY_LEVEL;
         // Wait until the changes of the previous step are freed, because only that frees space.
         let step = (is_short && takes_space && state.untrimmed() == 0)

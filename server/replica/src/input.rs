@@ -89,7 +89,8 @@ pub enum Input {
         session: u64,
     },
     /// Renews a session for a client that knows its password, but has yet to log in. The leader
-    /// refuses that from one TTL after the last other renewal. A follower forwards the request.
+    /// rejects such renewals once a TTL has passed since the last regular one. A follower forwards
+    /// the request.
     ProvisionalKeepAlive {
         /// The destination of the reply.
         reply_to: ReplyTo,

@@ -23,7 +23,7 @@ use crate::peer_message::PeerMessage;
 use crate::published::Signals;
 use crate::timing::PROPOSAL_RETRY_US;
 
-/// The reachable feature level while a node cannot tell it.
+/// The placeholder for the reachable feature level while this node cannot determine it.
 const UNKNOWN_LEVEL: u16 = u16::MAX;
 
 /// Tracks the cluster's feature level (format version), and raises it once all members support a

@@ -71,7 +71,8 @@ impl LogUpkeep {
             return Vec::new();
         }
         let state = cx.state.read();
-        // A merge writes its messages again, and the appends that need it are refused anyway.
+        // Start no merge while space is short: a merge rewrites its messages, and the appends that
+        // would wait for it are rejected anyway.
         if self.reading.is_empty() && self.ready.is_empty() && !refuses_growth(cx.raft, cx.engine) {
             for mut task in state.merge_tasks(&self.last_merged.clone()).take(ROUND_MERGES_MAX) {
                 let wanted = std::mem::take(&mut task.wanted);
@@ -107,7 +108,7 @@ impl LogUpkeep {
             }
             Ok(command)
         });
-        // Retrying a group that cannot be merged would stop the log's producers in the end.
+        // Retrying a group that cannot be merged would eventually block the log's producers.
         self.ready.push(merged.unwrap_or_else(|error| {
             let log = String::from_utf8_lossy(task.log());
             tracing::warn!(%log, %error, "some small batches of a log stay unmerged");

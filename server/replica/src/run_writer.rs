@@ -189,7 +189,8 @@ impl RunWriter {
         }
         if placed.captures == cx.engine.captures() {
             cx.state.write().runs_mut().insert(placed.run, location.plus(placed.offset));
-            // A dropped run is no progress: the checkpoint that frees its slot drops the next one.
+            // Only an inserted run counts as progress. The checkpoint that frees the slot of a
+            // dropped run would cause the next run to be dropped too.
             self.waiting_since = None;
         }
         cx.engine.commit_history_values(id);

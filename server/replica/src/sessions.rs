@@ -49,7 +49,8 @@ const TICK_KEYS_MAX: u64 = 4_096;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renewal {
     pub(crate) session: u64,
-    /// Whether the client has yet to log in. Such renewals cannot keep a session alive for good.
+    /// Whether the client has yet to log in. Such renewals cannot keep a session alive
+    /// indefinitely.
     pub(crate) is_provisional: bool,
 }
 

@@ -21,7 +21,8 @@
 //! A leader whose own disk is full transfers leadership if a majority of other voters has space.
 //!
 //! A slot is freed two checkpoints after its last value is deleted, and each checkpoint needs a
-//! newly applied entry. A node that is idle or short of space asks for entries without effect.
+//! newly applied entry. A node that is idle or short of space therefore asks the leader for no-op
+//! entries.
 
 use bytes::BytesMut;
 use engine::disk::{Disk, Health};
@@ -259,8 +260,8 @@ pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
     }
 }
 
-/// Returns at least how many bytes of log files this node can free without deleting current data.
-/// `compacts` says whether the leader would compact the window for that.
+/// Returns a lower bound on how many bytes of log files this node can free without deleting current
+/// data. `compacts` says whether the leader would compact the window for that.
 fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>, compacts: bool) -> u64 {
     let (state, slot_bytes) = (cx.state.read(), cx.engine.meta().slot_bytes);
     let with_live_max = |bytes_max| {
@@ -321,7 +322,7 @@ fn credit_bytes(
     oversize_bytes: u64,
 ) -> u32 {
     let engine = &*cx.engine;
-    // The leaders of earlier releases would take the credit for plenty of space.
+    // The leader of an earlier release would mistake `CREDIT_WAIT_BYTES` for a sign of free space.
     let can_wait = || cx.state.read().level() >= CAPACITY_LEVEL;
     let can_free = || relief_bytes(cx, true) + oversize_bytes >= engine.meta().slot_bytes;
     match engine.space_level() {

@@ -55,7 +55,7 @@ pub struct Verifier {
     tables: Mutex<Tables>,
     /// The number of checks for each of [`RESULTS`].
     checks: [AtomicU64; RESULTS.len()],
-    /// The number of rejected tokens whose key ID and algorithm no key has.
+    /// The number of rejected tokens whose key ID and algorithm match none of the keys.
     unknown_keys: AtomicU64,
 }
 

@@ -79,8 +79,8 @@ impl<'a> Authorizer<'a> {
         leases.find_map(|id| self.lease_denial(access_control, user, id))
     }
 
-    /// Keeps ordinary writes from the keys of the znode tree and of the logs. The key of each root
-    /// marks that they exist, so it is protected before that, too.
+    /// Denies ordinary writes to the keys that store the znode tree and the logs. Their two root
+    /// keys mark that the tree or a log exists, so those keys are protected at all times.
     #[inline]
     fn protected_keys_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
         if self.level < TREE_LEVEL {

@@ -112,7 +112,7 @@ impl<'a> Feed<'a> {
         (gap.start < end).then_some(gap.start..end)
     }
 
-    /// Returns the first revision from which the feed has no gap, if it has one before.
+    /// If the feed has a gap, returns the first revision after its last gap.
     pub fn missing_below(self) -> Option<u64> {
         let gaps = std::iter::successors(self.gap(), |gap| self.gap_from(gap.end));
         gaps.last().map(|gap| revision_after(gap.end))

@@ -1,4 +1,4 @@
-//! How logs are stored as keys. `docs/internals/state-format.md` specifies the layout.
+//! How logs are stored as keys. `docs/internals/state-logs.md` specifies the layout.
 //!
 //! Only batches are long values. Every other record is inline, so that applying an operation of a
 //! log never reads from disk.

@@ -1,8 +1,8 @@
 //! Reads one log from the key index, without its batches' values. Every method takes a logarithmic
 //! number of lookups, except those that iterate.
 //!
-//! A view ignores the batches that its head calls deleted, so it does not depend on how far a
-//! paused delete has come.
+//! A view ignores the batches that the log's head marks as deleted, so its results do not depend on
+//! the progress of a paused delete.
 
 use bytes::Bytes;
 use protocol::{ConsumerStatus, CursorKind, KeyRange, LogStatus, record_position};
@@ -236,7 +236,8 @@ pub fn log_tail_keys(name: &[u8], position: u64) -> KeyRange {
     KeyRange::between(log.batch(position).to_vec(), [&log.head()[..], &[0]].concat())
 }
 
-/// Returns the text that stands for the name of a log or a consumer where names must not appear.
+/// Returns an identifier that replaces the name of a log or a consumer wherever names must not be
+/// shown.
 pub fn log_name_id(name: &[u8]) -> String {
     format!("{:012x}", low_word(hash_key(name).finish()) >> 16)
 }

@@ -236,7 +236,8 @@ impl Table {
     }
 }
 
-/// Returns the name under which quotas match a key. That of a log's key starts with the log's name.
+/// Returns the name under which quotas match a key. For a key that stores part of a log, the result
+/// starts with the log's name.
 fn key_name(key: &[u8]) -> &[u8] {
     key.strip_prefix(LOG_KEYS).unwrap_or(key)
 }

@@ -57,7 +57,7 @@ pub struct AccessControl {
     log_range: LogRange,
 }
 
-/// What the keys from [`LOG_KEYS`] to the reserved keys are.
+/// How the key range from [`LOG_KEYS`] to the reserved keys is used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum LogRange {
     #[default]
@@ -151,8 +151,8 @@ impl AccessControl {
         AccessControl { has_tree, ..self }
     }
 
-    /// Permissions apply to the names of logs. Only a user who may read or watch all keys may
-    /// therefore do so with the keys that store the logs.
+    /// Adapts the table to the use of the key range of logs. Permissions apply to the names of
+    /// logs, so reading or watching the keys that store them requires that permission for all keys.
     pub(crate) fn with_log_range(mut self, log_range: LogRange) -> AccessControl {
         for permissions in self.users.values_mut().filter(|_| log_range == LogRange::Logs) {
             let UserPermissions { reads, watches, .. } = Arc::make_mut(permissions);

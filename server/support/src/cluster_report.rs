@@ -38,7 +38,7 @@ pub struct ClusterReport {
     pub unreachable: BTreeSet<(u64, u64)>,
 }
 
-/// Something that refuses writes or endangers the quorum.
+/// A problem that causes writes to be rejected, or that endangers the quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Warning {
     /// A stable name: that of a [`Condition`], `quorum_lost`, `quorum_at_risk` or `broken_link`.
@@ -52,7 +52,8 @@ pub struct Warning {
 }
 
 impl ClusterReport {
-    /// Reads the report in one node's statistics. That of a release before 0.1.6 is empty.
+    /// Reads the report in one node's statistics. A node of a release before 0.1.6 yields an empty
+    /// report.
     pub fn from_stats(stats: &BTreeMap<String, u64>) -> ClusterReport {
         let id = |text: &str| text.parse::<u64>().ok();
         let number = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
@@ -105,7 +106,8 @@ impl ClusterReport {
         stats.map(|(name, value)| Stat { name, value }).collect()
     }
 
-    /// Adds what a node with an older state knows. The members and alarms of `self` stay.
+    /// Merges the report of a node that has an older state. The members and alarms of `self` take
+    /// precedence.
     #[must_use]
     pub fn merged(mut self, other: ClusterReport) -> ClusterReport {
         if self.members.is_empty() {
@@ -188,7 +190,7 @@ impl ClusterReport {
                 let message = format!("no new leader could be elected: {shortfall}");
                 ("quorum_at_risk", Vec::new(), message)
             }
-            // Such a cluster tolerates no failure by design.
+            // A cluster whose quorum is all of its voters is not meant to tolerate a failure.
             Ok(()) if quorum >= voters.len() => return None,
             Ok(()) => {
                 let is_critical = |id: &u64| check_without(Some(*id)).is_err();

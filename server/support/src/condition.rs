@@ -134,8 +134,9 @@ impl Condition {
         matches!(self, Condition::NoSpaceAlarm | Condition::CorruptAlarm)
     }
 
-    /// Whether the condition sets the statistic `writes_refused`. Full memory refuses writes only on
-    /// the leader, and a quota only those under it.
+    /// Whether the condition sets the statistic `writes_refused`. Full memory and quotas do not:
+    /// the former causes rejections only on the leader, and the latter only for the keys that they
+    /// cover.
     pub fn refuses_writes(self) -> bool {
         !matches!(self, Condition::OutOfMemory | Condition::QuotaExceeded | Condition::Recovering)
     }

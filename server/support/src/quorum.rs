@@ -17,7 +17,7 @@ pub struct Election<'a> {
 /// Why no leader could be elected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Shortfall {
-    /// Too few voters are up. These are the others.
+    /// Too few voters are up. The field lists the voters that are down.
     Down(Vec<u64>),
     /// Enough voters are up, but the links between these pairs are broken.
     Unlinked(Vec<(u64, u64)>),

@@ -358,7 +358,7 @@ impl Connection {
         let is_full = self.pipeline.len() >= CALLS_MAX
             || self.pipeline.bytes() >= CALLS_BYTES_MAX
             || self.pipeline.bytes() >= SMALL_BYTES && self.memory.is_nearly_full();
-        // A client takes any reply as a renewal, and these replies need no leader.
+        // A client treats any reply as a renewal of its session, and these replies need no leader.
         let is_local = must_be_alone || opcode == Some(op::WHO_AM_I);
         let must_wait = if self.overtakes(xid.zip(opcode)) {
             self.heartbeat.pings() >= CALLS_MAX

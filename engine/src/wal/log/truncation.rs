@@ -28,13 +28,14 @@ impl<D: Disk> SharedLog<D> {
     }
 
     /// The checkpoint is the commit point: recovery treats one beyond the last entry as a reset.
-    /// The truncation before it makes sure that it is beyond (pitfall P32).
+    /// The truncation before it ensures that the checkpoint is beyond the last entry (pitfall P32).
     pub(crate) fn reset(&self, index: u64, body: &[u8]) -> Result<(), Error> {
         if index > RESET_INDEX_MAX {
             return Err(Error::IndexTooLarge { index, index_max: RESET_INDEX_MAX });
         }
         self.check_state(index, body)?;
-        // In this order, appends do not wait for another thread's checkpoint.
+        // Lock the checkpoints before pausing appends, so that appends do not wait for another
+        // thread's checkpoint.
         let (_checkpoints, pause) = (self.checkpoints.lock(), self.driver.commit.pause());
         let newest = newest_index(&self.driver.lock().engine);
         if index < newest {

@@ -123,7 +123,8 @@ impl Remote {
                 Err(client::Error::Refused(refusal)) => refusal,
                 Err(_) => continue,
             };
-            // A member without a leader is also unavailable, but for the newest changes too.
+            // A member without a leader also responds with `Unavailable`. A second watch, for the
+            // newest changes, rules that out.
             if matches!(refusal.code, ErrorCode::Unavailable | ErrorCode::Corrupt)
                 && ask(Watch { after: None, ..watch.clone() }).await.is_ok()
                 && undecided.remove(&node)

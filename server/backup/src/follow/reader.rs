@@ -166,8 +166,8 @@ impl<C: Cluster> Reader<C> {
         self.shared.state.lock().failing_ms = None;
     }
 
-    /// Turns the failure of a read into the end of the run, once no member has been able to read
-    /// the changes for [`STALL_MS`].
+    /// Classifies the result of a read. A failure becomes permanent once no member has been able to
+    /// read the changes for [`STALL_MS`].
     fn judge(&mut self, read: Result<(), ReadError>, now_ms: u64) -> Result<(), ReadError> {
         let Err(ReadError::Failed(fault)) = read else {
             self.forget_failures();

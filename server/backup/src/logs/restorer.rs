@@ -52,7 +52,7 @@ struct Current {
     head: Option<Head>,
 }
 
-/// How far the cluster has come with one log.
+/// The progress of one log's restore in the cluster.
 #[derive(Clone, Copy)]
 enum Restore {
     NotBegun { replace: bool },
@@ -97,8 +97,9 @@ impl LogRestorer {
             let problem = oversized_batch(current.log.name(), batch_bytes, self.bytes_max);
             return Err(Failure::failed(problem).hint("raise --value-bytes-max on all nodes"));
         }
-        // A request has three operations that count only with their batches. They leave room for a
-        // single batch of the maximum size, and for the two operations that finish a log.
+        // For three operations of a request, only the batches count toward the size limit. They
+        // leave room for a single batch of the maximum size, and for the two operations that finish
+        // a log.
         let bytes = batch_bytes + LOG_OPERATION_BYTES;
         if current.bytes > 0 && current.bytes + bytes > WRITE_BYTES.min(self.bytes_max) {
             let (restore, parts) = current.take_write().await?;

@@ -219,7 +219,7 @@ impl LineStream {
         while receipts.recv_many(&mut waiting, PRINTED_AT_ONCE).await > 0 {
             for receipt in waiting.drain(..) {
                 let position = receipt.await.map_err(|error| {
-                    // The cluster applies no batch after one that it has not applied.
+                    // If this batch was not applied, no later batch was, so no line is in doubt.
                     if error.certainty() == Certainty::NotDone {
                         self.sent.set(self.stored.get());
                     }

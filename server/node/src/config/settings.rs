@@ -262,7 +262,8 @@ impl Draft {
             changes: changes.unwrap_or(default.changes),
             value_bytes: value_bytes.unwrap_or(default.value_bytes),
             feed_bytes: value_bytes.unwrap_or(default.feed_bytes),
-            // A size alone lifts the feed's default age.
+            // If the operator sets only a size limit, the default age limit does not apply to the
+            // feed.
             is_feed_aged: !default.is_age_automatic || value_bytes.is_none(),
             ..default
         });
@@ -308,7 +309,8 @@ fn default_history_limits(config: &NodeConfig, limits: HistoryLimits) -> History
         return limits;
     }
     let share = (config.space_bytes_max > 0).then_some(config.space_bytes_max / 4);
-    // One setting is enough for the feed: a time lifts its default size.
+    // If the operator sets an age limit, the feed's default size limit is replaced by one that
+    // depends on the size of the disk.
     let feed_bytes = if limits.is_age_automatic { default.feed_bytes } else { FEED_BYTES_OF_DISK };
     HistoryLimits {
         changes: default.changes,

@@ -56,7 +56,8 @@ pub(super) const REVOCATION_METRICS: &[Metric] = &[
             samples(snapshot.revocation(), |it| Sample::from(u64::from(it.has_failed_save)))
         },
     },
-    // A node without lists also exports the next two, so that it differs from a node with lists.
+    // A node without revocation lists exports the next two metrics as 0, so that a comparison with
+    // the other nodes reveals the missing lists.
     Metric {
         name: "holdfast_crl_revoked_certificates",
         kind: Kind::Gauge,

@@ -1,6 +1,6 @@
-//! The history's part in relieving a disk that is short of space: the node drops its own oldest
-//! runs, as few as cover the shortage. No other member is affected, and the node fetches the runs
-//! again once it has space.
+//! Frees disk space by dropping history. A node that is short of space drops its oldest runs, but
+//! only as many as it must. No other member is affected, and the node fetches the runs again once
+//! it has space.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use crate::input::Outbox;
 
 /// The shortest time between two searches for runs to drop.
 const SEARCH_INTERVAL_US: u64 = 50_000;
-/// Each run adds this much to that time, so that searches take about 1% of the CPU time.
+/// Each run adds this much to the time between two searches, so that searches take about 1% of the
+/// CPU time.
 const SEARCH_US_PER_RUN: u64 = 10;
 /// The dropped runs of the window are written again after this time without a shortage.
 const REWRITE_AFTER_US: u64 = 60_000_000;
@@ -72,8 +73,8 @@ impl Shortage {
     }
 }
 
-/// Returns the end of the fewest oldest runs that free `bytes`, or else as much as runs can. Also
-/// returns the bytes that they free.
+/// Selects as few of the oldest runs as will free `bytes`, or as much as dropping runs can free.
+/// Returns the end of the last selected run, and the number of bytes freed, capped at `bytes`.
 fn oldest_covering(
     state: &State,
     engine: &Engine<impl Disk>,

@@ -9,7 +9,7 @@ use super::fields::put_u64;
 /// A joint membership has two sets of voters.
 const MEMBERS_MAX: usize = 2 * VOTERS_MAX + LEARNERS_MAX;
 
-/// What a node tells its peers about itself.
+/// The health report that a node sends to its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Health {
     /// The sender's conditions.

@@ -249,7 +249,8 @@ impl Resource {
     }
 }
 
-/// Whether the command is the test write of `holdfast status --ready`, which must fail like data.
+/// Whether the command is the test write of `holdfast status --ready`, which must be rejected
+/// whenever new data is.
 fn is_readiness_probe(command: &[u8]) -> bool {
     let probe = readiness_probe::SESSION_LABEL.as_bytes();
     open_command(command).is_ok_and(

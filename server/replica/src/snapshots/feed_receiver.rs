@@ -35,9 +35,9 @@ pub(super) struct FeedReceiver {
     last_id: u64,
     /// The peer to ask next, or the first one with a higher ID.
     next_peer: u64,
-    /// That peer has been asked for the gaps before this position.
+    /// The current peer has been asked for the gaps before this position.
     cursor: ChangePosition,
-    /// Whether that peer has supplied a run since it was asked for the first gap.
+    /// Whether the current peer has supplied a run since it was asked for the first gap.
     has_supplied: bool,
     /// The peers that have had nothing for any gap, since the last run arrived.
     exhausted: BTreeSet<NodeId>,
@@ -200,7 +200,7 @@ impl FeedReceiver {
     }
 
     /// Asks `peer`, which has nothing for the gap that ends at `end`, for the next gap. After the
-    /// last one, turns to the next peer.
+    /// last gap, moves on to the next peer.
     fn skip_gap(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -217,7 +217,7 @@ impl FeedReceiver {
         self.pass(peer, cx.now.plus(PEER_RETRY_US));
     }
 
-    /// Turns to the peer after `peer` at the time `at`, beginning with the first gap.
+    /// Moves on to the peer after `peer` at the time `at`, beginning with the first gap.
     fn pass(&mut self, peer: NodeId, at: Micros) {
         (self.next_peer, self.due_at) = (peer.0.saturating_add(1), Some(at));
         (self.cursor, self.has_supplied) = (ChangePosition::default(), false);

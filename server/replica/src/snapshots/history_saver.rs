@@ -1,7 +1,7 @@
 //! Makes fetched history durable. The log does not have it, so only a checkpoint can.
 //!
 //! A checkpoint needs an entry that the previous one does not cover. In an idle cluster, the node
-//! therefore asks for an entry without effect. A checkpoint that omits history for lack of space
+//! therefore asks the leader for a no-op entry. A checkpoint that omits history for lack of space
 //! ends the wait too, because a repetition would omit it again.
 
 use engine::disk::Disk;

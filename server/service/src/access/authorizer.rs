@@ -464,8 +464,8 @@ impl Authorizer {
         self.is_open || self.user == ADMINISTRATOR || self.permissions.as_ref().is_some_and(allows)
     }
 
-    /// The history keeps the keys of logs after the last log is deleted. As before that, only a user
-    /// who may read or watch all keys may do so with them.
+    /// Checks access to the keys of logs, which stay in the history after the last log is deleted.
+    /// Reading or watching them still requires that permission for all keys.
     fn may_see_deleted_logs(&self, permissions: &UserPermissions, needed: &Permission<'_>) -> bool {
         let sees_logs = matches!(needed.verb, Verb::Read | Verb::Watch)
             && needed.target.reaches_logs()

@@ -47,7 +47,8 @@ pub(super) struct Cursor {
     /// Whether the client has received an acknowledgement or a page of events for this watch.
     pub(super) is_answered: bool,
     pub(super) policy: WatchPolicy,
-    /// The read of a log that waits with this long poll, and runs in place of its page.
+    /// The read of a log that this long poll has suspended. When the poll ends, that read runs
+    /// instead of a page of events being sent.
     pub(super) log_read: Option<Box<LogRead>>,
     is_parked: bool,
 }

@@ -51,7 +51,8 @@ const FEED_PAGE_BYTES: usize = 512 << 10;
 #[derive(Clone, Copy)]
 enum Fetched<'a> {
     Nothing,
-    /// A read has ended, and has left at most a summary.
+    /// A read of a run has completed, but the watch gets no events from it. The read may have
+    /// produced a summary.
     Summary,
     Run(&'a ValueRequest, &'a Run),
 }
@@ -118,7 +119,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Makes the read of a log wait, as a long poll on the log's keys.
+    /// Suspends a read of a log until the log changes, by starting a long poll on its keys.
     pub(super) fn await_messages(&mut self, pending: PendingRequest, wait: LogWait) {
         let watch = Watch { keys_only: true, ..Watch::after(wait.keys, wait.revision) };
         let mut cursor = Cursor::new(pending, watch, WatchPolicy::Native);
@@ -128,7 +129,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.cursors.push_ready(key);
     }
 
-    /// Ends a long poll if the read of a log waits with it, and runs that read.
+    /// If the long poll `key` belongs to a waiting read of a log, ends the poll and queues that
+    /// read again. Returns whether it did.
     fn resume_log_read(&mut self, key: WatchKey) -> bool {
         let Some(read) = self.cursors.get_mut(key).and_then(|cursor| cursor.log_read.take()) else {
             return false;
@@ -624,7 +626,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn fail_watch(&mut self, key: WatchKey, error: Error) {
-        // A log's reader needs no history.
+        // Reading a log does not depend on the history, so a compaction only repeats the read.
         if error.code == ErrorCode::Compacted && self.resume_log_read(key) {
             return;
         }

@@ -120,8 +120,8 @@ async fn serve(
         if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
             return Ok(next);
         }
-        // The end of the replica signals the queue. Waiting on the channel too would take a lock
-        // that all connections share, in every iteration.
+        // When the replica ends, it also signals this connection's queue. Waiting on the channel
+        // too would take a lock that all connections share, in every iteration.
         let has_changed = closing.has_changed().unwrap_or(true);
         let end = if has_changed { *closing.borrow_and_update() } else { Closing::No };
         if end != Closing::No {

@@ -258,8 +258,11 @@ impl View<'_> {
         }
     }
 
-    /// Adds the watched changes of `source`, which starts at `after`, to `changes` while they fit
-    /// in `page`. Returns [`Collected::stopped_at`]. `bytes_max` is [`PageEnd::bytes`].
+    /// Selects the changes for one page of events. `source` yields the changes after the position
+    /// `after`, and each one that matches the watch is added to `changes`. The selection stops when
+    /// `page` is full, at the work limit, or at the end of the revision that brings the events to
+    /// `bytes_max`. Returns the position at which it stopped, or `None` if it consumed all of
+    /// `source`.
     fn select_changes<'c>(
         &'c self,
         reading: Reading<'_>,

@@ -1,8 +1,8 @@
 //! Finds the first message of a page of a log.
 //!
 //! A reader has *missed* messages if the log had any from the reader's position on that a trim has
-//! discarded. The head tells that for deleted batches. A trim within a batch only raises the floor,
-//! so for the first batch of a page it is decided from the batch's spans, once its value is loaded.
+//! discarded. For deleted batches, the log's head shows whether that has happened. A trim within a
+//! batch only raises the floor, so the first batch of a page must be loaded and its spans checked.
 
 use bytes::Bytes;
 use protocol::{Batch, Error, ErrorCode, LogPage, LogResponse, StoredBatch};

@@ -101,7 +101,8 @@ impl RunSummaries {
     ///
     /// A watch that `has_waited` for a read reports what it can skip, or reads its own next run, so
     /// it makes progress regardless of other watches. Any other watch skips and reads in one step.
-    /// The watches of a connection take turns, and each would otherwise need a turn for every run.
+    /// A connection serves its watches round-robin, so each watch would otherwise advance by only
+    /// one run per round.
     ///
     /// Requires: a run of `feed` holds the change after that position.
     pub(crate) fn advance(
@@ -116,7 +117,7 @@ impl RunSummaries {
         let is_skipped =
             |(end, request): &(_, _)| table.overlap(*end, request, range) == Overlap::None;
         let skipped = std::iter::from_fn(|| runs.next_if(is_skipped)).last().map(|(end, _)| end);
-        // A watch within a revision may have to report the end of that revision first.
+        // A watch that stopped in the middle of a revision may first have to report its end.
         if let Some(end) = skipped
             && (has_waited || after.changes > 0 || end >= limit || runs.peek().is_none())
         {

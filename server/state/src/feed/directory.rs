@@ -228,8 +228,8 @@ impl Runs {
         if self.is_empty() { 0 } else { self.trusted.memory_bytes() + 8 * self.references }
     }
 
-    /// Returns the first revision whose changes this node writes to runs. It has given up the
-    /// earlier ones that no run holds.
+    /// Returns the first revision whose changes this node writes to runs. Earlier changes that are
+    /// not in a run will never be written.
     pub fn discarded_below(&self) -> u64 {
         self.discarded_below
     }
@@ -316,7 +316,8 @@ impl Runs {
         true
     }
 
-    /// Removes a trusted run, which still keeps its slots.
+    /// Removes a run from the trusted runs and from the covered ranges. The reference counts of its
+    /// log files (slots) stay unchanged, so the caller must release them or keep the run.
     fn remove(&mut self, key: &[u8]) -> RunEntry {
         let run = self.trusted.remove(key).expect("the run is trusted");
         let at = self.covered.partition_point(|range| range.end < run.end);

@@ -12,8 +12,8 @@
 //! LOG_KEYS name 0 5 epoch           a producer without a name
 //! ```
 //!
-//! Numbers have 20 decimal digits. A name has no control character, so no log's keys lie among those
-//! of another.
+//! Numbers have 20 decimal digits. A name has no control character, so the key ranges of two logs
+//! never overlap.
 
 use bytes::Bytes;
 use protocol::{
@@ -92,7 +92,8 @@ impl<'a> LogKeys<'a> {
         joined(&[self.0, &[0, HEAD]])
     }
 
-    /// Returns the key of a cursor. That of a producer without a name lacks its epoch.
+    /// Returns the key of a cursor. For an unnamed producer, the caller must still append the
+    /// epoch.
     pub(crate) fn cursor(self, kind: CursorKind, name: &[u8]) -> LogKey {
         let tag = match kind {
             CursorKind::Consumer => CONSUMERS,

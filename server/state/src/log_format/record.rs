@@ -44,7 +44,8 @@ pub enum LogRecord<'a> {
     },
 }
 
-/// The record whose existence is that of its log. An append does not change it.
+/// The main record of a log. A log exists exactly while its head does. An append does not change
+/// the head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Head {
     /// The revision that created the log.
@@ -62,7 +63,7 @@ pub(crate) struct Head {
 pub(crate) struct Mark {
     /// The position of the first message.
     pub(crate) first: u64,
-    /// The cluster time of the append. It never falls within a log.
+    /// The cluster time of the append. It never decreases from one batch of a log to the next.
     pub(crate) time_ms: u64,
     /// The number of messages up to the end of this batch, since the log was last empty.
     pub(crate) messages_end: u64,

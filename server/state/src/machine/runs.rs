@@ -42,7 +42,8 @@ impl State {
         self.runs.write_from(self.runs.discarded_below().min(self.feed().window_from()));
     }
 
-    /// Stops the compacted changes from waiting for a run, which leaves a gap in the feed.
+    /// Lets the compacted changes be freed although they are not in a run yet. This leaves a gap in
+    /// the feed.
     pub fn skip_backlog(&mut self) {
         self.runs.write_from(self.runs.discarded_below().max(self.feed().window_from()));
     }

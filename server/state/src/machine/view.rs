@@ -38,7 +38,8 @@ impl State {
         self.view_from(held_from, &runs)
     }
 
-    /// The format cannot express that the change of the first revision is missing.
+    /// Whether a view may omit the history. The snapshot format allows that only from
+    /// [`SCALE_LEVEL`] on, and cannot express that the change of the first revision is missing.
     fn may_omit_history(&self) -> bool {
         self.level >= SCALE_LEVEL && self.store.revision > 1
     }

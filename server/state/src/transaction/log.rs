@@ -30,7 +30,8 @@ use crate::operation::{LocatedOperation, LogOpcode, LogOperation, Operations};
 use crate::outcome::AbortReason;
 use crate::rbac::{RESERVED_KEYS, Record};
 
-/// A batch of this size or more is never merged: its keys take 1% as much memory as it takes disk.
+/// A batch of this size or more is never merged, because the memory for its keys is only about 1%
+/// of its size on disk.
 const LARGE_BATCH_BYTES: u32 = 32 << 10;
 const GROUP_BATCHES_MAX: u64 = 512;
 const GROUP_BYTES_MAX: u64 = 256 << 10;
@@ -44,8 +45,8 @@ const UNNAMED_TTL_MS: u64 = 3_600_000;
 
 type Executed<T = ()> = Result<T, AbortReason>;
 
-/// If a transaction repeats an advance that has been applied, returns the first position that it
-/// appended then, or 0.
+/// Detects a retried cursor advance. Returns the first position that the original transaction
+/// appended, or 0 if it appended nothing. Returns `None` if this is not a known retry.
 pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Option<u64> {
     let advance =
         operations.log_operations().next().filter(|it| it.opcode == LogOpcode::Advance)?;
@@ -55,7 +56,8 @@ pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Optio
     cursor.positions.get(age).copied().filter(|_| !mutant::is(Mutant::LogBatchRepeated))
 }
 
-/// Returns at least the number of keys that an operation deletes, unless that number is small.
+/// Returns an upper bound on the number of keys that an operation deletes. Operations that delete
+/// only a few keys are not counted.
 pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>, now_ms: u64) -> u64 {
     let (log, [first, ..]) = (operation.target().0, operation.arguments);
     let [start, end] = log.all();
@@ -65,7 +67,7 @@ pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>, now_ms
         LogOpcode::Expire => {
             LogView::open(keys, log).map_or(0, |it| below(it.retained_from(now_ms)))
         }
-        // An expire with the new limits follows a retain.
+        // A retain also applies its new limits, which may delete most of the log.
         LogOpcode::Delete | LogOpcode::Retain => keys.count(&start, Some(&end)),
         LogOpcode::Append
         | LogOpcode::Open
@@ -154,13 +156,15 @@ impl Execution<'_, '_> {
         keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, log))
     }
 
-    /// Returns the head of a log that is available, and creates the log if it has no `stored` head.
+    /// Returns the log's head, and creates the log if `stored` is `None`. Fails while the log is
+    /// being restored.
     fn create_log(&mut self, log: LogKeys<'_>, stored: Option<Head>) -> Executed<Head> {
         if let Some(head) = stored {
             return if head.is_restoring { Err(AbortReason::LogRestoring) } else { Ok(head) };
         }
         if self.edit.keys().item(LOG_KEYS).is_none() {
-            // Ranges end before the logs, which would hide an application's keys from there on.
+            // Once a log exists, range requests end before `LOG_KEYS`. Application keys beyond that
+            // point would become invisible.
             let (keys, end) = (self.edit.keys(), self.edit.store().records_end());
             if keys.range(LOG_KEYS, end).any(|(key, _)| Record::of(&key.bytes()).is_none()) {
                 return Err(AbortReason::LogRangeInUse);
@@ -303,7 +307,8 @@ impl Execution<'_, '_> {
 
     /// Raises the floor, and marks the batches below it as deleted.
     fn trim(&mut self, log: LogKeys<'_>, before: u64) -> Executed {
-        // A late copy of such a trim would discard messages that were appended after it.
+        // Reject a future position: a delayed retry of that trim would discard the messages that
+        // were appended in the meantime.
         self.check_reached(log, before)?;
         let Some(view) = self.view(log) else { return Ok(()) };
         if view.is_restoring() {
@@ -361,12 +366,13 @@ impl Execution<'_, '_> {
         let cursor = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
         let (log, part) = operation.target();
         let Some(mut cursor) = cursor.filter(is_current) else {
-            // A producer without a name answers `Fenced` by opening a new cursor.
+            // An unnamed producer reacts to `Fenced` by opening a new cursor.
             let is_replaced = matches!(part, Part::Cursor(_, []))
                 && self.view(log).is_none_or(|view| view.id() > epoch);
             return Err(if is_replaced { AbortReason::LogReplaced } else { AbortReason::Fenced });
         };
-        // The beginning moves with every trim, so a consumer there would not notice one.
+        // Store the actual first position instead of 0. Position 0 always means the current
+        // beginning, so a consumer that kept it would not notice a trim.
         let progress = match (part, progress) {
             (Part::Cursor(CursorKind::Consumer, _), 0) => {
                 self.view(log).map_or(0, |it| it.beginning())
@@ -467,8 +473,8 @@ fn fits_group(view: &LogView<'_>, start: &BatchRef<'_>, mark: &Mark) -> bool {
         && mark.time_ms.saturating_sub(start.mark.time_ms) <= share(age_ms)
 }
 
-/// Returns the key of the cursor that an operation names. That of a producer without a name ends
-/// with its `epoch`.
+/// Returns the key of the cursor that an operation names. The key of an unnamed producer ends with
+/// its `epoch`.
 fn cursor_key(operation: &LogOperation<'_>, epoch: u64) -> LogKey {
     let mut key = LogKey::from_slice(operation.key);
     if let (_, Part::Cursor(_, [])) = operation.target() {

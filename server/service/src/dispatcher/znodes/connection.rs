@@ -84,8 +84,9 @@ impl ZnodeConnection {
         self.dispatcher.is_admitted_to_znodes()
     }
 
-    /// Lets [`ZnodeOp::KeepAlive`] renew a session until the client has logged in and resumes it. The
-    /// leader refuses that from one timeout after the session's last other renewal.
+    /// Lets [`ZnodeOp::KeepAlive`] renew a session until the client has logged in and resumes it.
+    /// The leader rejects such renewals once a session timeout has passed since the last regular
+    /// one.
     ///
     /// Returns the session's timeout, or `None` if this node has no session with that password.
     pub fn renew_provisionally(&mut self, session: u64, password: u128) -> Option<u64> {

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use replica::ClientId;
 
-/// How long a permit runs between two pauses, and a host before the next host.
+/// The time slice: how long the holders of a permit run between two pauses, and how long a host is
+/// served before the next one.
 pub(super) const SLICE: Duration = Duration::from_millis(1);
-/// The first turns of a connection, for which it waits one round in total. Its handshakes, its
-/// login and its first request each take one or two.
+/// A new connection waits only one round in total for its first turns, up to this number. Its
+/// handshakes, its login and its first request each take one or two turns.
 pub(super) const OPENING_TURNS: u8 = 8;
 
 /// The permits, and the connections that wait for one. A `W` wakes a connection.

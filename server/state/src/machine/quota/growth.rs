@@ -1,8 +1,8 @@
 //! Estimates what a command adds to the whole state, for a leader whose memory or disk is full.
 //!
-//! The estimate is that of a quota on all keys and znodes. It also tells *lock keys* from plain
-//! keys, because etcd and ZooKeeper clients build their locks and elections from keys. A lock key
-//! is small, and is one of these:
+//! The estimate is that of a quota on all keys and znodes. It also distinguishes *lock keys* from
+//! plain keys, because etcd and ZooKeeper clients build their locks and elections from keys. A lock
+//! key is small, and is one of these:
 //!
 //! - one of the first keys of a session or a lease, including an ephemeral znode;
 //! - a container znode, which the lock recipes create as the parent;
@@ -46,7 +46,7 @@ pub enum Growth<'a> {
     Unknown,
 }
 
-/// What a command may add to the keys and znodes. It counts with its largest branch.
+/// What a command may add to the keys and znodes. A transaction is charged for its largest branch.
 pub struct KeyGrowth<'a> {
     estimate: QuotaEstimate<'a>,
     charges: QuotaCharges,
