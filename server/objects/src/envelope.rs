@@ -1,5 +1,5 @@
-//! The encryption envelope: a header, followed by chunks that are sealed with AES-256-GCM.
-//! `docs/internals/encryption-format.md` specifies the layout.
+//! The encryption envelope: a header, followed by chunks that are sealed with AES-256-GCM. The
+//! section "Encryption" of `docs/internals/backup-format.md` specifies the layout.
 //!
 //! Every object has its own key, derived from a random salt, so a nonce only has to be unique
 //! within one object. The reader returns no byte of a chunk before it has authenticated the chunk,

@@ -18,8 +18,7 @@ fn page(name: &str) -> String {
     fs::read_to_string(root().join("docs").join(name)).unwrap()
 }
 
-const PAGES: [&str; 19] = [
-    "operations/api-access.md",
+const PAGES: [&str; 16] = [
     "operations/authentication.md",
     "operations/backup.md",
     "operations/deploy.md",
@@ -29,14 +28,12 @@ const PAGES: [&str; 19] = [
     "operations/monitoring.md",
     "operations/quotas.md",
     "operations/recovery.md",
-    "operations/replacement.md",
     "operations/restore.md",
     "operations/security.md",
     "operations/sites.md",
     "operations/sizing.md",
     "operations/tls.md",
     "operations/troubleshooting.md",
-    "operations/tuning.md",
     "reference/cli.md",
 ];
 
