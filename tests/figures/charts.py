@@ -1,70 +1,122 @@
 """Draws the SVG charts. Each has a white background, so that it is also legible on a dark page."""
 
+import math
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from statistics import median
 
-from figures.markdown import number
+from figures.markdown import MISSING, number
 
-# The title and the color of each system.
-Systems = Mapping[str, tuple[str, str]]
-PICKS: list[Callable[[Sequence[float]], float]] = [min, median, max]
+# A system has the same color in every chart, whatever its API or client.
+COLORS = {
+    "holdfast": "#0072b2",
+    "etcd": "#d55e00",
+    "zookeeper": "#009e73",
+    "raft-engine": "#cc79a7",
+    "okaywal": "#e69f00",
+    "disk": "#999999",
+}
+# The result of each round.
+Rounds = Sequence[float]
+PICKS: list[Callable[[Rounds], float]] = [min, median, max]
 
 
-def svg(width: int, height: int, caption: str, left: int, parts: Sequence[str]) -> str:
+@dataclass(frozen=True)
+class Bar:
+    title: str
+    # A key of `COLORS`.
+    system: str
+    # The heading above this bar and its neighbors.
+    group: str = ""
+
+
+def text(x: float, y: float, content: str, attributes: str = "") -> str:
+    return f"<text x='{x:.1f}' y='{y:.1f}' {attributes}>{content}</text>"
+
+
+def svg(width: int, height: int, caption: str, parts: Sequence[str]) -> str:
     head = [
         f"<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}' width='{width}' font-family='sans-serif' font-size='12'>",
         "<rect width='100%' height='100%' fill='white'/>",
-        f"<text x='{left}' y='{height - 12}' fill='#555'>{caption}</text>",
+        text(16, height - 12, caption, "fill='#555'"),
     ]
     return "\n".join([*head, *parts, "</svg>\n"])
 
 
-def bars(panels: Mapping[str, Mapping[str, Sequence[float]]], systems: Systems, columns: int, caption: str) -> str:
-    """One panel per workload, each with its own scale. A bar is the median of a system's rounds, and a whisker their range."""
-    left, panel_width, bar_max, row_height = 170, 260, 170, 24
-    panel_height = 34 + row_height * len(systems)
+def bars(panels: Mapping[str, Mapping[Bar, Rounds]], columns: int, caption: str) -> str:
+    """One panel per workload, each with its own scale. A bar is the median of its rounds, and a whisker their range.
+
+    Requires: all panels have the same bars.
+    """
+    left, width, row_height = 200, 860, 21
+    panel_width = (width - left) // columns
+    # The distance of each heading and bar from the top of a panel.
+    headings: dict[str, int] = {}
+    offsets, offset = {}, 46
+    for bar in next(iter(panels.values())):
+        if bar.group and bar.group not in headings:
+            headings[bar.group], offset = offset, offset + row_height
+        offsets[bar], offset = offset, offset + row_height
     parts = []
-    for position, (label, rounds) in enumerate(panels.items()):
-        x, top = left + panel_width * (position % columns), panel_height * (position // columns)
-        scale = bar_max / max(map(max, rounds.values()))
-        parts.append(f"<text x='{x}' y='{top + 22}' font-weight='bold'>{label}</text>")
-        for row, (system, (title, color)) in enumerate(systems.items()):
-            y, rate = top + 46 + row_height * row, median(rounds[system])
-            low, high = (x + scale * end(rounds[system]) for end in (min, max))
-            if x == left:
-                parts.append(f"<text x='{left - 8}' y='{y + 4}' text-anchor='end'>{title}</text>")
-            parts.append(f"<rect x='{x}' y='{y - 8}' width='{scale * rate:.1f}' height='16' fill='{color}'/>")
+    for position, (label, results) in enumerate(panels.items()):
+        x, top = left + panel_width * (position % columns), offset * (position // columns)
+        scale = (panel_width - 80) / (max((rate for rounds in results.values() for rate in rounds), default=0) or 1)
+        parts.append(text(x, top + 24, label, "font-weight='bold'"))
+        if x == left:
+            parts += [text(16, top + y + 4, heading, "font-style='italic' fill='#555'") for heading, y in headings.items()]
+            parts += [text(28, top + y + 4, bar.title) for bar, y in offsets.items()]
+        for bar, rounds in results.items():
+            y = top + offsets[bar]
+            if not rounds:
+                parts.append(text(x, y + 4, MISSING))
+                continue
+            rate, low, high = median(rounds), x + scale * min(rounds), x + scale * max(rounds)
+            parts.append(f"<rect x='{x}' y='{y - 8}' width='{scale * rate:.1f}' height='16' fill='{COLORS[bar.system]}'/>")
             if low < high:
                 parts.append(f"<path d='M{low:.1f} {y - 4}v8m0 -4H{high:.1f}m0 -4v8' fill='none' stroke='black'/>")
-            parts.append(f"<text x='{high + 6:.1f}' y='{y + 4}'>{number(rate)}</text>")
-    return svg(left + panel_width * columns, 36 + panel_height * -(-len(panels) // columns), caption, 20, parts)
+            parts.append(text(high + 6, y + 4, number(rate)))
+    return svg(width, 28 + offset * math.ceil(len(panels) / columns), caption, parts)
 
 
-def timelines(panels: Mapping[str, Sequence[Sequence[float]]], first_s: float, step_s: float, caption: str) -> str:
-    """One panel per event, with the median of the rounds as a line, and their range as a band.
-
-    A round has a rate for each step, and the event is at time 0.
-    """
-    left, panel_width, plot_width, top, plot_height = 70, 420, 380, 40, 160
-    highest = max(rate for rounds in panels.values() for rates in rounds for rate in rates)
-    grid = float(f"{highest / 3:.1g}")
-    bottom, y_scale = top + plot_height, plot_height / highest
+def curves(panels: Mapping[str, Mapping[str, Sequence[Rounds]]], axis: str, points: Sequence[str], caption: str) -> str:
+    """One panel per metric, with a logarithmic scale. Each of two lines joins the medians at `points`, and a whisker is their range."""
+    left, panel_width, plot_width, top, bottom = 84, 420, 330, 44, 214
+    color, step = COLORS["holdfast"], plot_width / max(len(points), 1)
+    styles = [(color, "none"), ("white", "5 4")]
     parts = []
-    for position, (label, rounds) in enumerate(panels.items()):
-        x, length_s = left + panel_width * position, step_s * len(rounds[0])
-        x_scale = plot_width / length_s
-        parts.append(f"<text x='{x}' y='22' font-weight='bold'>{label}</text>")
-        for line in range(int(highest / grid) + 1):
-            y = bottom - y_scale * grid * line
-            parts.append(f"<path d='M{x} {y:.1f}h{plot_width}' stroke='#ddd'/>")
-            if position == 0:
-                parts.append(f"<text x='{x - 8}' y='{y + 4:.1f}' text-anchor='end'>{number(grid * line)}</text>")
-        for half in range(round(2 * first_s), round(2 * (first_s + length_s)) + 1):
-            tick = x + x_scale * (half / 2 - first_s)
-            parts.append(f"<path d='M{tick:.1f} {top}V{bottom + 4}' stroke='{'#d55e00' if half == 0 else '#ddd'}'/>")
-            parts.append(f"<text x='{tick:.1f}' y='{bottom + 18}' text-anchor='middle'>{half / 2:g} s</text>")
-        steps = [(x + x_scale * step_s * (step + 0.5), rates) for step, rates in enumerate(zip(*rounds, strict=True))]
-        low, middle, high = ([f"{at:.0f},{bottom - y_scale * pick(rates):.0f}" for at, rates in steps] for pick in PICKS)
-        parts.append(f"<polygon points='{' '.join(high + low[::-1])}' fill='#56b4e9' fill-opacity='0.35'/>")
-        parts.append(f"<polyline points='{' '.join(middle)}' fill='none' stroke='#0072b2' stroke-width='2'/>")
-    return svg(left + panel_width * len(panels) - 10, bottom + 56, caption, left, parts)
+    for position, (label, lines) in enumerate(panels.items()):
+        x = left + panel_width * position
+        values = [value for line in lines.values() for rounds in line for value in rounds if value > 0] or [1]
+        first, last = math.floor(math.log10(min(values))), math.floor(math.log10(max(values))) + 1
+        decade = (bottom - top) / (last - first)
+        parts.append(text(x, 24, label, "font-weight='bold'"))
+        parts.append(text(x + plot_width / 2, bottom + 38, axis, "text-anchor='middle'"))
+        parts += [text(x + step * (index + 0.5), bottom + 18, point, "text-anchor='middle'") for index, point in enumerate(points)]
+        for power in range(first, last + 1):
+            for factor in (1, 2, 5) if last - first <= 2 and power < last else (1,):
+                y = bottom - decade * (power - first + math.log10(factor))
+                parts += [
+                    f"<path d='M{x} {y:.1f}h{plot_width}' stroke='#ddd'/>",
+                    text(x - 8, y + 4, number(factor * 10**power), "text-anchor='end'"),
+                ]
+        for order, ((name, line), (fill, dashes)) in enumerate(zip(lines.items(), styles, strict=True)):
+            # The lines are shifted against each other, so that their whiskers do not overlap.
+            marks = [
+                (
+                    x + step * (index + 0.5) + 8 * order - 4,
+                    [bottom - decade * (math.log10(max(pick(rounds), 10**first)) - first) for pick in PICKS],
+                )
+                for index, rounds in enumerate(line)
+                if rounds
+            ]
+            key = x + plot_width - 150 + 80 * order
+            path = " ".join(f"{at:.1f},{middle:.1f}" for at, (_, middle, _) in marks)
+            for joined in (path, f"{key},20 {key + 36},20"):
+                parts.append(f"<polyline points='{joined}' fill='none' stroke='{color}' stroke-width='2' stroke-dasharray='{dashes}'/>")
+            parts += [
+                f"<path d='M{at - 4:.1f} {low:.1f}h8m-4 0V{high:.1f}m-4 0h8' fill='none' stroke='black'/>" for at, (low, _, high) in marks
+            ]
+            for at, y in [*((at, middle) for at, (_, middle, _) in marks), (key + 18, 20)]:
+                parts.append(f"<circle cx='{at:.1f}' cy='{y:.1f}' r='3.5' fill='{fill}' stroke='{color}' stroke-width='1.5'/>")
+            parts.append(text(key + 42, 24, name))
+    return svg(860, bottom + 76, caption, parts)

@@ -1,29 +1,19 @@
 """The commands that measure the published figures. The documents show the same command lines that run."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 BENCH = "holdfast-bench"
-PYTHON_BENCHMARK = "clients/python/tests/benchmark.py"
-GO_BENCHMARK = "tests/interop/native_go/benchmark.py"
 # The conditions of `holdfast-bench degraded`, with their labels.
-FAILOVERS = {"leader-crash": "Leader crashes", "leader-hang": "Leader hangs"}
+FAILOVERS = {"leader-crash": "The leader crashes", "leader-hang": "The leader hangs"}
 LASTING_FAULTS = {
-    "flush-800ms": "Leader crashes, 800 ms flushes",
-    "flush-2s": "Leader crashes, 2 s flushes",
-    "hung-leader-disk": "Leader's disk hangs",
-    "hung-follower-disk": "Follower's disk hangs",
-    "slow-leader-disk": "Leader's flushes take 1 s",
-    "slow-follower-disk": "Follower's flushes take 1 s",
-    "full-leader-disk": "Leader's disk is full",
-    "one-way-partition": "Leader receives nothing",
-    "partial-partition": "Leader cannot reach one follower",
-    "latency": "300 ms round trips",
-    "narrow-links": "2 Mbit/s links",
-    "packet-loss": "10% packet loss",
-    "cpu-throttle": "CPU runs 50 of every 400 ms",
+    "flush-800ms": "The leader crashes, and all flushes take 800 ms",
+    "slow-leader-disk": "The leader's flushes take 1 s",
+    "full-leader-disk": "The leader's disk is full",
+    "one-way-partition": "The leader receives nothing from its peers",
+    "latency": "Round trips between nodes take 300 ms",
+    "packet-loss": "The links between nodes lose 10% of the packets",
 }
-CONDITIONS = FAILOVERS | LASTING_FAULTS
 
 
 @dataclass(frozen=True)
@@ -32,67 +22,78 @@ class Command:
 
     name: str
     line: str
-    # Whether the exit code 1 means that holdfast missed a target. Such a result is published like any other.
+    # The expected duration of one run on two cores.
+    seconds: int
+    # A command that does not alternate its own rounds makes one round per run, and takes turns with the section's other commands.
+    runs: int = 1
+    # Whether the exit code 1 comes with a complete report, for example because holdfast missed a target.
     is_judged: bool = False
 
 
-def compare(name: str, flags: str) -> Command:
-    return Command(name, f"{BENCH} compare --seconds 5 --age 15 --settle 0.3 {flags}")
+def schedule(commands: Sequence[Command]) -> list[tuple[Command, int]]:
+    """Each run of the commands with its number, in alternating order."""
+    numbers = range(1, max(command.runs for command in commands) + 1)
+    return [(command, number) for number in numbers for command in commands if number <= command.runs]
 
 
-def restart(name: str, flags: str) -> Command:
-    return Command(f"restart-{name}", f"{BENCH} restart {flags}")
+def degraded(name: str, flags: str, conditions: Iterable[str], seconds: int) -> Command:
+    line = f"{BENCH} degraded --zookeeper jars --rounds 1 {flags} --conditions {','.join(conditions)}"
+    return Command(name, line, seconds, runs=3, is_judged=True)
 
 
-def kubernetes(system: str, nodes: int) -> Command:
-    return Command(f"kubernetes-{system}-{nodes}", f"{BENCH} kubernetes --systems {system} --nodes-simulated {nodes}")
+def kubernetes(system: str, nodes: int, seconds: int) -> Command:
+    line = f"{BENCH} kubernetes --seconds 60 --systems {system} --nodes-simulated {nodes}"
+    return Command(f"kubernetes-{system}-{nodes}", line, seconds, is_judged=True)
 
 
-def degraded(name: str, flags: str, conditions: Iterable[str]) -> Command:
-    return Command(name, f"{BENCH} degraded --zookeeper jars --rounds 1 {flags} --conditions {','.join(conditions)}", is_judged=True)
+def scale(name: str, flags: str, seconds: int) -> Command:
+    return Command(f"scale-{name}", f"{BENCH} scale --rounds 1 --settle 0.3 {flags}", seconds, runs=3)
 
 
-ALL_APIS = "--api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars"
-SCALE = f"{BENCH} scale --seconds 5 --warmup 0.3 --settle 0.2"
-VARIANTS = "--holdfast plain/holdfast --holdfast encrypted/holdfast"
+def restart(keys: int, seconds: int) -> Command:
+    return Command(f"restart-{keys}", f"{BENCH} restart --stop worst --keys {keys}", seconds)
+
+
+COMPARE = f"{BENCH} compare --age 10 --settle 0.3"
+WORK = "put:1x1,put:30x33,get:1x1,get:30x33"
+
+WAL = Command(
+    "write-ahead-log", "cargo bench --features rivals --bench append-rivals -- --millis 700 --only one,together,batches,recovery,space", 240
+)
+KAFKA = Command("kafka", "tests/figures/kafka.py --rounds 5", 300)
+LIBRARIES = Command(
+    "libraries", f"{COMPARE} --rounds 5 --api native,etcd --rivals etcd --library --etcd-client etcd-load --work {WORK}", 300
+)
+RAW = Command(
+    "raw", f"{COMPARE} --rounds 3 --api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars --work {WORK},lock:30x33", 430
+)
+DEGRADED = [
+    degraded("failovers", "--failovers 1 --rival-failovers 1", FAILOVERS, 40),
+    degraded("lasting-faults", "--jobs 6 --backends uring", LASTING_FAULTS, 110),
+]
+KUBERNETES = [
+    kubernetes("holdfast", 5_000, 65),
+    kubernetes("etcd", 5_000, 70),
+    kubernetes("holdfast", 20_000, 70),
+    kubernetes("etcd", 20_000, 60),
+    kubernetes("holdfast", 50_000, 80),
+    kubernetes("etcd", 2_500, 65),
+]
+# No point repeats the workload of another point, or of the comparison with etcd and ZooKeeper.
+SCALE = {
+    "connections": scale("connections", "--age 3 --axis connections=10,100,1000,10000", 40),
+    # The load of --age would have 2 GiB of the largest values in flight.
+    "value-bytes": scale("value-bytes", "--warmup 2 --axis value-bytes=16,4096,65536,1048576", 50),
+    "nodes": scale("nodes", "--age 3 --axis nodes=1,3,5 --value-bytes 1024", 38),
+}
+RESTARTS = {1_000_000: restart(1_000_000, 30), 10_000_000: restart(10_000_000, 170)}
+
+# The commands of each section, in the order of the page.
 COMMANDS = {
-    "log": [Command("log", "cargo bench --features rivals --bench append-rivals -- --rounds 7")],
-    "failover": [Command("failover", "tests/figures/failover_load.py --rounds 5")],
-    "apis": [
-        compare("apis", f"{ALL_APIS} --library --work put:1x1,put:64x1,put:30x33,get:1x1,get:30x33 --svg plots/three-nodes.svg"),
-        compare("locks", f"{ALL_APIS} --work lock:30x33"),
-    ],
-    "go-client": [compare("go-client", "--api etcd --rivals etcd --etcd-client etcd-load --work put:30x33,get:30x33")],
-    "native-go": [Command("native-go", f"{GO_BENCHMARK} --rounds 5 --seconds 5")],
-    "python-client": [Command("python-client", f"{PYTHON_BENCHMARK} --rows speed")],
-    "kubernetes": [kubernetes("holdfast", 50_000), kubernetes("holdfast", 75_000), kubernetes("etcd", 2_500), kubernetes("etcd", 10_000)],
-    "degraded": [degraded("failover", "--failovers 20", FAILOVERS), degraded("degraded", "--jobs 5 --backends uring", LASTING_FAULTS)],
-    "strain": [Command("strain", f"{BENCH} strain --cases all --seconds 2 --rounds 1", is_judged=True)],
-    "restart": [
-        restart("small", "--keys 100000 --stop worst"),
-        restart("million", "--keys 1000000 --stop crash"),
-        restart("etcd", "--keys 1000000 --stop crash --etcd etcd"),
-        restart("large", "--keys 10000000 --stop worst --rounds 1"),
-        restart("largest", "--keys 50000000 --stop worst --rounds 1"),
-    ],
-    "catch-up": [
-        Command("catch-up", f"{BENCH} catch-up --seconds 6"),
-        Command("catch-up-etcd", f"{BENCH} catch-up --case etcd --keys 1000000"),
-    ],
-    "expiry": [Command("expiry", f"{BENCH} tail --event expiry --percent 50 --seconds 14 --age 2 --settle 0.2")],
-    "scale": [
-        Command("scale", f"{SCALE} --axis connections --axis value-bytes --axis nodes --svg-dir plots"),
-        Command("beyond-memory", f"{SCALE} --nodes 1 --axis keys=1220000 --value-bytes 4096 --serve-flag=--memory-max=512MiB"),
-    ],
-    "valkey": [compare("valkey", "--nodes 1 --rivals valkey --work put:64x1,put:64x64,get:64x1,get:64x64")],
-    "appends": [compare("appends", "--library --rivals nats --work put:30x33,append:1x1,append:30x33")],
-    # A virtual machine can stall its disk about 2 s after the baseline node exits, while it returns that memory to its host.
-    "replay": [
-        Command("replay", f"{BENCH} replay --warmup 4"),
-        Command("replay-256", f"{BENCH} replay --warmup 4 --changes 20000000 --value-bytes 256"),
-    ],
-    "features": [
-        compare("tls", "--no-rivals --tls --plain-too --work put:1x1,put:30x33,get:1x1,get:30x33"),
-        compare("variants", f"--no-rivals {VARIANTS} --work put:1x1,put:30x33,get:1x1,get:30x33"),
-    ],
+    "write-ahead-log": [WAL],
+    "logs": [KAFKA],
+    "keys-and-locks": [LIBRARIES, RAW],
+    "failures": DEGRADED,
+    "kubernetes": KUBERNETES,
+    "scale": [*SCALE.values(), *RESTARTS.values()],
 }

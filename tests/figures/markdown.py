@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
 BLOCK = re.compile(r"^<!-- figures:([\w-]+) -->\n.*?^<!-- /figures -->$", re.MULTILINE | re.DOTALL)
+MISSING = "–"
 
 
 def number(value: float) -> str:
@@ -13,26 +14,30 @@ def number(value: float) -> str:
     return f"{float(f'{value:.2g}'):,.10g}"
 
 
+def middle(rounds: Sequence[float]) -> str:
+    """The median of the rounds."""
+    return number(median(rounds)) if rounds else MISSING
+
+
 def ranged(rounds: Sequence[float]) -> str:
     """The median of the rounds, and their range unless it disappears in the rounding."""
-    low, high = number(min(rounds)), number(max(rounds))
-    return number(median(rounds)) + (f" [{low}–{high}]" if low != high else "")
+    low, high = number(min(rounds, default=0)), number(max(rounds, default=0))
+    return middle(rounds) + (f" [{low}–{high}]" if low != high else "")
 
 
-def ratio(rounds: Sequence[float]) -> str:
-    """The ratios of paired rounds. They are within the noise unless all of them are on one side of 1."""
-    return ranged(rounds) + (" (noise)" if min(rounds) <= 1 <= max(rounds) else "")
-
-
-def duration(seconds: float) -> str:
-    milliseconds = float(f"{seconds * 1e3:.2g}")
-    return f"{number(milliseconds)} ms" if milliseconds < 1000 else f"{number(milliseconds / 1e3)} s"
+def listed(words: Sequence[str]) -> str:
+    """The words as a list within a sentence."""
+    return " and ".join(filter(None, [", ".join(words[:-1]), *words[-1:]]))
 
 
 def table(headers: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """A table whose first column has labels, and whose other columns have numbers."""
     first, *others = (f"| {' | '.join(row)} |" for row in [headers, *rows])
     return "\n".join([first, "|---|" + "--:|" * (len(headers) - 1), *others])
+
+
+def paragraphs(*texts: str) -> str:
+    return "\n\n".join(filter(None, texts))
 
 
 def shell(lines: Iterable[str]) -> str:

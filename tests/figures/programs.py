@@ -1,24 +1,29 @@
 """Builds and downloads the measured programs, and describes them and the machine."""
 
+import functools
 import os
 import platform
 import re
-import shlex
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 from harness import tools
 from harness.processes import ROOT
 from interop import java_tools, programs
+from logs import brokers
 
-VALKEY_VERSION = "9.1.0"
-NATS_VERSION = "2.15.3"
-PYTHON_PACKAGES = ["redis==8.2.1", "hiredis==3.5.0"]
-SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "clients/python/*.py", "clients/go/*.go"]
+# The sources of the servers and of the load generators.
+SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "tests/interop/etcd/load", "tests/interop/kafka", "tests/logs"]
+
+
+def version(file: Path, pattern: str) -> str:
+    """The version that follows `pattern` in a list of dependencies."""
+    return str(re.findall(pattern + r"([\d.]+)", file.read_text())[0])
 
 
 def describe_setup(directory: Path) -> dict[str, str]:
-    """What the figures of a section must have in common. The commit is the last one that changed a measured program."""
+    """What all figures must have in common. The commit is the last one that changed a measured program."""
     if tools.output("git", "status", "--porcelain", "--", *SOURCES):
         raise SystemExit("the sources have uncommitted changes; commit them, because the figures name their commit")
     processor = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
@@ -29,45 +34,68 @@ def describe_setup(directory: Path) -> dict[str, str]:
         "memory": f"{os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE') / 2**30:.0f} GiB",
         "linux": ".".join(platform.release().split(".")[:2]),
         "file_system": tools.output("findmnt", "--noheadings", "--output=FSTYPE", "--target", directory).split()[-1],
-        "etcd": tools.output("go", "list", "-m", "-f={{.Version}}", "go.etcd.io/etcd/server/v3", cwd=programs.HERE / "etcd").strip("v\n"),
+        "etcd": version(programs.HERE / "etcd/go.mod", "go.etcd.io/etcd/server/v3 v"),
         "zookeeper": java_tools.ZOOKEEPER_VERSION,
-        "valkey": VALKEY_VERSION,
-        "nats": NATS_VERSION,
+        "kafka": version(brokers.LOAD / "dependencies.txt", "kafka-clients:"),
+        **{crate: version(ROOT / "Cargo.lock", f'name = "{crate}"\nversion = "') for crate in ("raft-engine", "okaywal")},
     }
 
 
-def build_nats(directory: Path) -> None:
-    module = f"github.com/nats-io/nats-server/v2@v{NATS_VERSION}"
-    tools.output("go", "install", module, env={"GOBIN": str(directory), "CGO_ENABLED": "0"}, downloads=True)
+def environment(directory: Path) -> dict[str, str]:
+    """The environment of the commands that run in `directory`."""
+    return {**os.environ, "PATH": f"{directory / 'bin'}{os.pathsep}{os.environ['PATH']}"}
 
 
-def prepare(directory: Path) -> dict[str, str]:
-    """Puts the files that the commands name into `directory`, and returns the environment of the commands."""
+def install(directory: Path, *built: Path) -> None:
+    """Copies programs to the commands' PATH, so that no later build replaces them during the measurement."""
+    (directory / "bin").mkdir(exist_ok=True)
+    for program in built:
+        shutil.copy(program, directory / "bin")
+
+
+def wal(_directory: Path) -> None:
+    tools.output("cargo", "bench", "--features", "rivals", "--bench", "append-rivals", "--no-run")
+
+
+@functools.cache
+def holdfast(directory: Path) -> None:
     # One build of both programs would enable the load generator's features in the server's dependencies.
-    holdfast, bench = tools.build_holdfast("--release", "--locked"), tools.build_bench()
-    programs.build_etcd()
-    programs.go_build("etcd", "./load", "etcd-load")
-    programs.go_build("native_go", "./load", "native-load")
-    valkey = tools.conda(f"valkey-server={VALKEY_VERSION}")
-    nats = tools.cached(f"nats-{NATS_VERSION}", build_nats)
-    jars = Path(java_tools.zookeeper_class_path().split(":")[0]).parent
-    shutil.copytree(jars, directory / "jars", dirs_exist_ok=True)
-    (directory / "plots").mkdir(exist_ok=True)
+    install(directory, tools.build_holdfast("--release", "--locked"))
+    install(directory, tools.build_bench())
 
-    key = directory / "data.key"
-    if not key.exists():
-        tools.output(holdfast, "backup", "keygen", key)
-    # `compare` alternates between binaries, so each setting gets a script that stands for one.
-    for name, setting in {"plain": [], "encrypted": [f"HOLDFAST_DATA_KEY_FILE={key}"]}.items():
-        script = directory / name / "holdfast"
-        script.parent.mkdir(exist_ok=True)
-        script.write_text(f'#!/bin/sh\nexec {shlex.join(["env", *setting, str(holdfast)])} "$@"\n')
-        script.chmod(0o755)
 
-    return {
-        **os.environ,
-        "HOLDFAST": str(holdfast),
-        "PATH": os.pathsep.join(map(str, [bench.parent, programs.BIN, valkey, nats, os.environ["PATH"]])),
-        "PYTHONPATH": os.pathsep.join(map(str, [ROOT / "clients/python", *map(tools.pip, PYTHON_PACKAGES)])),
-        "PYTHONDONTWRITEBYTECODE": "1",
-    }
+def kafka(_directory: Path) -> None:
+    brokers.download()
+
+
+@functools.cache
+def etcd(directory: Path) -> None:
+    install(directory, programs.go_build("etcd", "go.etcd.io/etcd/server/v3", "etcd"), programs.go_build("etcd", "./load", "etcd-load"))
+
+
+@functools.cache
+def zookeeper(directory: Path) -> None:
+    shutil.copytree(Path(java_tools.zookeeper_class_path().split(":")[0]).parent, directory / "jars", dirs_exist_ok=True)
+
+
+def fault_injection(_directory: Path) -> None:
+    if missing := [name for name in ("unshare", "ip", "iptables", "mkfs.ext4") if not shutil.which(name)]:
+        raise tools.Unavailable(f"install {', '.join(missing)}")
+    if os.geteuid() != 0:
+        raise tools.Unavailable("only root can inject faults")
+
+
+NEEDS: dict[str, list[Callable[[Path], None]]] = {
+    "write-ahead-log": [wal],
+    "logs": [holdfast, kafka],
+    "keys-and-locks": [holdfast, etcd, zookeeper],
+    "failures": [fault_injection, holdfast, etcd, zookeeper],
+    "kubernetes": [holdfast, etcd],
+    "scale": [holdfast],
+}
+
+
+def prepare(section: str, directory: Path) -> None:
+    """Provides the programs and files that the commands of a section need in `directory`."""
+    for provide in NEEDS[section]:
+        provide(directory)
