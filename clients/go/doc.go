@@ -1,5 +1,5 @@
-// Package holdfast is the client of holdfast, a replicated, strongly consistent key-value store
-// with transactions, watches, logs and locks.
+// Package holdfast is the client of holdfast, a replicated log database with keys, transactions,
+// watches and locks.
 //
 // Create one [Client] with [New], and share it among all goroutines. Concurrent calls share writes
 // to the socket and entries of the cluster's log, so throughput rises with concurrency. They can

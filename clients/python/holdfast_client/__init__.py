@@ -1,7 +1,7 @@
-"""Python client for holdfast, a distributed, strongly consistent key-value store.
+"""Python client for holdfast, a replicated log database with keys and locks.
 
-Use `Client` with threads and `holdfast_client.aio.Client` with asyncio. Both provide key-value operations, atomic
-transactions, logs, records, watches, sessions, locks and leader election.
+Use `Client` with threads and `holdfast_client.aio.Client` with asyncio. Both provide logs, key-value operations, atomic
+transactions, records, watches, sessions, locks and leader election.
 
     from holdfast_client import Client
 
@@ -85,6 +85,9 @@ from .errors import (
     Unavailable,
     WrongCluster,
 )
+
+__version__ = "0.1.6"
+"""The version of this package. The build reads it from here."""
 
 Draft = OptimisticTxn
 """The former name of `OptimisticTxn`."""

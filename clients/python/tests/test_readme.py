@@ -17,7 +17,7 @@ from support import (
     cluster,
 )
 
-from holdfast_client import Client, KeyRange, aio
+from holdfast_client import Client, KeyRange, __version__, aio
 
 
 class Readme(unittest.TestCase):
@@ -36,8 +36,11 @@ class Readme(unittest.TestCase):
         names["client"].close()
 
     def test_package_version_matches_the_workspace(self) -> None:
-        versions = []
-        for path in (os.path.join(ROOT, "Cargo.toml"), os.path.join(PACKAGE, "pyproject.toml")):
-            with open(path) as file:
-                versions.append(re.findall(r'^version = "(.*)"$', file.read(), re.MULTILINE))
-        self.assertEqual(*versions)
+        with open(os.path.join(ROOT, "Cargo.toml")) as file:
+            self.assertEqual(re.findall(r'^version = "(.*)"$', file.read(), re.MULTILINE), [__version__])
+
+    def test_build_takes_the_version_from_the_package(self) -> None:
+        with open(os.path.join(PACKAGE, "pyproject.toml")) as file:
+            project = file.read()
+        self.assertIn('version = { attr = "holdfast_client.__version__" }', project)
+        self.assertNotRegex(project, r'(?m)^version = "')
