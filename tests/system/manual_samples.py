@@ -13,10 +13,13 @@ The samples of one page and one language run in order against a new `holdfast de
 A comment on the line before a `console` block changes the check:
 
 - `<!-- check-manual: output varies -->` checks only the exit code.
+- `<!-- check-manual: numbers vary -->` lets each number in the expected output match any number.
 - `<!-- check-manual: keeps running -->` runs the command in the background, and checks its output at the end of the page.
 
+A command that ends with `> FILE &` is a job, and the command `wait` requires that all jobs succeed.
+`kill -9 PID` kills the leader, once every job has written to its file and while all of them still run.
+
 Commands that build or install software are not run, nor are `py` blocks, which need third-party packages.
-The README needs `etcdctl` on the PATH.
 """
 
 import itertools
@@ -33,19 +36,19 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.checks import TIMEOUT_S, Failure, wait_until
+from harness.checks import TIMEOUT_S, Failure, require, wait_until
 from harness.network import free_base_port
 from harness.processes import ROOT, Process, attempt, run
-from harness.servers import Port
 
 DEFAULT_PORT = 7400
 TUTORIALS = ["README.md", "docs/getting-started.md"]
-GUIDES = ["server/README.md", "clients/go/README.md", "docs/concepts.md"]
+GUIDES = ["server/README.md", "clients/go/README.md", "docs/concepts.md", "docs/comparison.md"]
 GUIDES += sorted(f"docs/guide/{page.name}" for page in Path(ROOT, "docs/guide").glob("*.md"))
 BENCHMARK_PAGES = ["docs/benchmarks.md", "docs/benchmarking.md"]
 START_CLUSTER = ("holdfast dev", "cargo run --release -- dev")
 NOT_RUN = ("cargo ", "pip ", "go mod ")
 READY = re.compile(r"^ready .*\n", re.MULTILINE)
+JOB = re.compile(r"(?P<command>.* > (?P<file>\S+)) &\n")
 BLOCK = re.compile(r"^(?:<!-- check-manual: (.*?) -->\n)?```(\w+)\n((?:.*\n)*?)```$", re.MULTILINE)
 
 PYTHON_PRELUDE = f"from holdfast_client import Client\nclient = Client(timeout={TIMEOUT_S})\n"
@@ -101,6 +104,7 @@ class Sample:
     code: str
     expected: str | None = None
     keeps_running: bool = False
+    numbers_vary: bool = False
 
     def fail(self, problem: str) -> SystemExit:
         return SystemExit(f"{self.place}: {problem}\n\n{self.code}")
@@ -109,6 +113,8 @@ class Sample:
         if self.expected is None:
             return True
         pattern = ".*".join(re.escape(part) for part in self.expected.strip("\n").split("..."))
+        if self.numbers_vary:
+            pattern = re.sub(r"\d+", r"\\d+", pattern)
         return re.fullmatch(pattern, output.strip("\n"), re.DOTALL) is not None
 
     def check(self, output: str) -> None:
@@ -130,11 +136,12 @@ def samples(page: str) -> Iterator[Sample]:
         directive, language, code = block.groups()
         line = text.count("\n", 0, block.start(3))
         place = f"{page}:{line}"
-        if directive not in (None, "output varies", "keeps running"):
+        if directive not in (None, "output varies", "numbers vary", "keeps running"):
             sys.exit(f"{place}: unknown directive `{directive}`")
         if language == "console":
             for command, output in console_commands(code):
-                yield Sample(place, "shell", command, None if directive == "output varies" else output, directive == "keeps running")
+                expected = None if directive == "output varies" else output
+                yield Sample(place, "shell", command, expected, directive == "keeps running", directive == "numbers vary")
         elif language == "sh":
             for command in code.replace("\\\n", "").splitlines():
                 printed = command.partition("# prints: ")[2]
@@ -206,14 +213,37 @@ class Background(Process):
         return self.output()
 
 
+class Job(Process):
+    """A pipeline that the reader starts with `&`. It writes to a file, and ends by itself."""
+
+    def __init__(self, command: str, file: Path, environment: dict[str, str], stack: ExitStack) -> None:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        shell = ["bash", "-o", "pipefail", "-c", command]
+        super().__init__(f"job for {file}", *shell, directory=directory, cwd=None, env=environment, start_new_session=True)
+        self.file = file
+        stack.callback(self.kill_pipeline)
+
+    def require_progress(self) -> None:
+        """Waits for the job's first output, and requires that the job still runs."""
+        wait_until(f"{self.file} has content", lambda: self.poll() is not None or (self.file.exists() and self.file.stat().st_size > 0))
+        self.require_running()
+
+    def finish(self) -> None:
+        wait_until(f"the {self.name} ends", lambda: self.poll() is not None)
+        require(self.returncode == 0, f"the {self.name} exited with {self.returncode}:\n{self.output()}")
+
+    def kill_pipeline(self) -> None:
+        if self.poll() is None:
+            os.killpg(self.pid, signal.SIGKILL)
+            self.wait()
+
+
 class Cluster:
     """A `holdfast dev` cluster on free ports, which the samples reach in place of the default ports."""
 
     def __init__(self, nodes: int, stack: ExitStack) -> None:
         base = free_base_port()
         self.addresses = {f"127.0.0.1:{DEFAULT_PORT + node}": f"127.0.0.1:{base + node}" for node in range(nodes)}
-        offsets = range(Port.ETCD, Port.ETCD + nodes)
-        self.etcd_addresses = {f"127.0.0.1:{DEFAULT_PORT + offset}": f"127.0.0.1:{base + offset}" for offset in offsets}
         self.environment = dict(os.environ)
         command = f"holdfast dev --nodes {nodes} --base-port {base} 2>&1"
         self.dev = Background(command, {**self.environment, "HOLDFAST_SLOT_BYTES": "8MiB"}, stack)
@@ -224,7 +254,7 @@ class Cluster:
         self.environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), f"{ROOT}/clients/python"]))
 
     def localize(self, text: str) -> str:
-        for default, actual in (self.addresses | self.etcd_addresses).items():
+        for default, actual in self.addresses.items():
             text = text.replace(default, actual)
         return text
 
@@ -246,6 +276,7 @@ def run_in_order(sequence: list[Sample], nodes: int, programs: dict[str, Path]) 
     with ExitStack() as stack:
         cluster = Cluster(nodes, stack)
         running: list[tuple[Sample, Background]] = []
+        jobs: list[Job] = []
         for sample in sequence:
             code = cluster.localize(sample.code)
             sample.expected = sample.expected and cluster.localize(sample.expected)
@@ -255,7 +286,14 @@ def run_in_order(sequence: list[Sample], nodes: int, programs: dict[str, Path]) 
                 sample.check(cluster.run(sample, [sys.executable, "-B", "-c", f"{PYTHON_PRELUDE}{code}client.close()"]))
             elif code.startswith(START_CLUSTER):
                 sample.check(cluster.ready_line)
+            elif started := JOB.fullmatch(code):
+                jobs.append(Job(started["command"], Path(started["file"]), cluster.environment, stack))
+            elif code == "wait\n":
+                while jobs:
+                    jobs.pop(0).finish()
             elif code.startswith("kill -9 "):
+                for job in jobs:
+                    job.require_progress()
                 cluster.kill_leader(sample)
             elif sample.keeps_running:
                 command = Background(code, cluster.environment, stack)
