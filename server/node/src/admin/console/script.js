@@ -209,8 +209,11 @@ const MEMBER_STATES = {
 function show_members({ source, members }) {
   const row = (member) => {
     const is_active = member.role === 'leader' || source === 'local'
-    const text = !member.connected ? 'unreachable' : is_active ? 'connected' : MEMBER_STATES[member.state] ?? member.state
-    const is_healthy = member.connected && (is_active || member.state === 'replicate')
+    // A node is always connected to itself, so its own row shows why it does not serve.
+    const is_unavailable = member.node === status.node && status.availability !== 'serving'
+    const link = !member.connected ? 'unreachable' : is_active ? 'connected' : MEMBER_STATES[member.state] ?? member.state
+    const text = is_unavailable ? status.availability : link
+    const is_healthy = !is_unavailable && member.connected && (is_active || member.state === 'replicate')
     const lag = member.lag === null ? 'unknown' : counted(member.lag, 'entry', 'entries')
     const node = member.node === status.node ? `${member.node} (this node)` : String(member.node)
     // An older release announces its feature level, but not its version.
@@ -234,14 +237,17 @@ let samples = []
 async function refresh_status() {
   status = await request('/status')
   $('#node').textContent = `node ${status.node}, ${status.role}, ${status.availability}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}, feature level ${status.feature_level}`
+  $('#node').className = status.availability === 'serving' ? '' : 'bad'
   document.title = `${status.role} ${status.node} · holdfast`
   show_warnings(status.warnings)
 }
 
 function show_warnings(warnings) {
   const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`
-  const lines = warnings.map(({ message, remedy }) =>
-    element('p', { className: 'warning' }, [element('strong', { text: sentence(message) }), ` ${sentence(remedy)}`]))
+  const lines = warnings.map(({ name, message, remedy }) => {
+    const className = name === 'quorum_lost' ? 'warning outage' : 'warning'
+    return element('p', { className }, [element('strong', { text: sentence(message) }), ` ${sentence(remedy)}`])
+  })
   // Redraw only after a change, so that a screen reader announces each warning once.
   if (lines.map((line) => line.textContent).join('') !== $('#warnings').textContent) $('#warnings').replaceChildren(...lines)
 }
