@@ -150,7 +150,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk space left"
-          description: "When the disk is full, writes that add data are rejected. Enlarge the disk, raise --space-max, delete keys, or retain less history (--history, `holdfast compact`)."
+          description: "When the disk is full, writes that add data are rejected. Enlarge the disk, raise --space-max, limit a log with `holdfast log retain`, delete keys, or retain less history; see `Full disk` in docs/operations/recovery.md."
 
       - alert: HoldfastWritesRefused
         expr: holdfast_writes_refused == 1
@@ -279,7 +279,7 @@ groups:
           severity: warning
         annotations:
           summary: "Empty node {{ $labels.peer }} is waiting to join {{ $labels.job }}"
-          description: "The `reason` label of the metric and the leader's log say why, and docs/operations/replacement.md lists the actions."
+          description: "The `reason` label of the metric and the leader's log say why, and docs/operations/membership.md lists the actions."
 
   - name: holdfast-backup
     rules:
