@@ -1,4 +1,4 @@
-//! The async Rust client for holdfast, a distributed, strongly consistent key-value store.
+//! The async Rust client for holdfast, a replicated log database with keys and locks.
 //!
 //! The client discovers the leader, pipelines requests, retries them when that is safe, and keeps
 //! sessions alive. It supports transactions, watches, [logs](Log), keys with a TTL, distributed
