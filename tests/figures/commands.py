@@ -75,13 +75,13 @@ KUBERNETES = [
     kubernetes("holdfast", 5_000, 65),
     kubernetes("etcd", 5_000, 70),
     kubernetes("holdfast", 20_000, 70),
-    kubernetes("etcd", 20_000, 60),
+    kubernetes("etcd", 20_000, 75),
     kubernetes("holdfast", 50_000, 80),
     kubernetes("etcd", 2_500, 65),
 ]
 # No point repeats the workload of another point, or of the comparison with etcd and ZooKeeper.
 SCALE = {
-    "connections": scale("connections", "--age 3 --axis connections=10,100,1000,10000", 40),
+    "connections": scale("connections", "--age 3 --warmup 1 --axis connections=10,100,1000,10000", 43),
     # The load of --age would have 2 GiB of the largest values in flight.
     "value-bytes": scale("value-bytes", "--warmup 2 --axis value-bytes=16,4096,65536,1048576", 50),
     "nodes": scale("nodes", "--age 3 --axis nodes=1,3,5 --value-bytes 1024", 38),

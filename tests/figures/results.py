@@ -16,7 +16,7 @@ from harness.processes import ROOT
 from figures.commands import BENCH, Command
 
 # A run that takes this many times its expected duration has hung.
-TIMEOUT_FACTOR = 4
+TIMEOUT_FACTOR = 3
 # The time in which a stopped command may remove its servers and their data.
 CLEANUP_S = 20
 
