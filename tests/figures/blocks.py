@@ -7,7 +7,7 @@ from typing import Any
 from figures import charts
 from figures.charts import Bar
 from figures.commands import DEGRADED, FAILOVERS, KAFKA, KUBERNETES, LASTING_FAULTS, LIBRARIES, RAW, RESTARTS, SCALE
-from figures.markdown import listed, middle, number, paragraphs, ranged, table
+from figures.markdown import MISSING, listed, middle, number, paragraphs, ranged, table
 from figures.results import Results
 
 SYSTEMS = {"holdfast": "holdfast", "etcd": "etcd", "zookeeper": "ZooKeeper"}
@@ -171,7 +171,8 @@ def kubernetes(results: Results) -> str:
             title,
             f"{run['nodes']:,}",
             number(run["writes_per_s"]),
-            *(number(run[name] / 1e3) for name in ("write_p99_us", "event_p99_us", "progress_p99_us")),
+            # A run that ends before its first sample reports a latency of 0.
+            *(number(run[name] / 1e3) if run[name] else MISSING for name in ("write_p99_us", "event_p99_us", "progress_p99_us")),
             "Met" if run["holds"] else "Missed",
         ]
         for name, title in SYSTEMS.items()

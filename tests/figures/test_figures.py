@@ -2,7 +2,9 @@
 
 import dataclasses
 import os
+import runpy
 import shlex
+import sys
 import tempfile
 import unittest
 from pathlib import Path
@@ -50,12 +52,25 @@ class StoredResults(WithResults):
     def test_missed_target_is_a_result_but_an_error_is_not(self) -> None:
         self.assertTrue(self.measure("echo 1; exit 1", is_judged=True))
         self.assertFalse(self.measure("exit 1", is_judged=True))
+        self.assertFalse(self.measure("echo 1; exit 2", is_judged=True))
 
     def test_missing_program_and_hung_command_fail_with_a_reason(self) -> None:
         for line, reason in {"./absent": "No such file", "sleep 600": "did not finish"}.items():
             command = Command("name", line, seconds=0)
             self.assertFalse(self.results.measure(command, 1, os.environ))
             self.assertIn(reason, self.results.log(command, 1).read_text())
+
+    def test_results_of_two_machines_are_not_mixed(self) -> None:
+        setup = dict.fromkeys(SETUP, "old")
+        self.results.require_setup(setup)
+        self.measure("echo 1")
+        for name in SETUP:
+            with self.assertRaisesRegex(Unusable, f"{name} was old, now new"):
+                self.results.require_setup(setup | {name: "new"})
+
+    def test_uncommitted_sources_are_not_measured(self) -> None:
+        with patch("harness.tools.output", return_value=" M engine/src/log.rs\n"), self.assertRaisesRegex(SystemExit, "uncommitted"):
+            programs.describe_setup(self.results.directory)
 
     def test_results_of_two_commits_are_not_mixed(self) -> None:
         self.results.require_setup({"commit": "a", "cores": "2"})
@@ -69,6 +84,29 @@ class StoredResults(WithResults):
     def test_runs_of_a_section_alternate(self) -> None:
         runs = schedule([Command("a", "", 0, runs=2), Command("b", "", 0, runs=2), Command("c", "", 0)])
         self.assertEqual([f"{command.name}{run}" for command, run in runs], ["a1", "b1", "c1", "a2", "b2"])
+
+
+class Script(WithResults):
+    def setUp(self) -> None:
+        super().setUp()
+        with patch("sys.path", list(sys.path)):
+            self.script = runpy.run_path(str(ROOT / "scripts/figures"))
+        self.results.require_setup({"commit": "a"})
+        self.store(WAL, {})
+        self.store(KAFKA, {})
+        self.enterContext(patch.object(programs, "prepare", side_effect=AssertionError("nothing may be built")))
+        self.enterContext(patch.object(documents, "publish", side_effect=AssertionError("nothing may be published")))
+
+    def test_incomplete_results_are_not_published(self) -> None:
+        with self.assertRaisesRegex(Unusable, "libraries, raw, .* lack results"):
+            self.script["publish"](self.results, allow_missing=False)
+
+    def test_section_of_another_commit_is_refused_before_any_result_is_discarded(self) -> None:
+        self.enterContext(patch.object(programs, "describe_setup", return_value={"commit": "b"}))
+        for section, again in (("scale", False), ("logs", True)):
+            with self.assertRaisesRegex(Unusable, "commit was a, now b"):
+                self.script["measure"]([section], self.results, again)
+        self.assertTrue(self.results.has(KAFKA, 1))
 
 
 def samples(*rates: float, errors: int = 0) -> dict[str, Any]:
@@ -100,6 +138,15 @@ class Publishing(WithResults):
         with patch.dict(documents.HEADLINES, logs=Mock(side_effect=KeyError)), self.assertRaises(KeyError):
             self.publish()
         self.assertEqual([(self.root / PAGE).read_text(), os.listdir(self.root / "docs/plots")], [(ROOT / PAGE).read_text(), []])
+
+    def test_directory_without_results_is_not_published(self) -> None:
+        with self.assertRaisesRegex(Unusable, "has no results"):
+            documents.publish(Results(self.root), self.root)
+
+    def test_document_that_lacks_a_block_is_refused(self) -> None:
+        (self.root / README).write_text((ROOT / README).read_text().replace("figures:logs", "figures:other"))
+        with self.assertRaisesRegex(Unusable, "README.md lacks the blocks logs"):
+            self.publish()
 
     def test_page_shows_the_commands_that_ran(self) -> None:
         self.store(dataclasses.replace(SCALE["nodes"], line="older flags"), {"rows": []}, {"rows": []})
@@ -140,6 +187,11 @@ class Publishing(WithResults):
 
         self.store(KUBERNETES[0], {"systems": [system("holdfast", {1: False, 2: True, 3: False}), system("etcd", {2: False, 1: False})]})
         self.assertRegex(blocks.kubernetes_headline(self.results), "holdfast met .* 2 nodes but not with 3, and etcd missed them with 1 ")
+
+    def test_kubernetes_latency_without_samples_is_not_shown_as_zero(self) -> None:
+        run = {"nodes": 9, "holds": False, "writes_per_s": 5, "write_p99_us": 6_000_000, "event_p99_us": 0, "progress_p99_us": 3_000_000}
+        self.store(KUBERNETES[0], {"systems": [{"system": "etcd", "runs": [run]}]})
+        self.assertIn("| etcd | 9 | 5 | 6,000 | – | 3,000 | Missed |", self.publish())
 
     def test_runs_of_a_scale_command_are_the_rounds_of_its_points(self) -> None:
         self.store(SCALE["value-bytes"], *({"rows": [{"at": 4096, "work": "put:30x33", **samples(rate)}]} for rate in (30, 0, 20)))
