@@ -9,6 +9,8 @@ from pathlib import Path
 
 from harness import tools
 
+BUILD_RELEASE = ("build", "--package=holdfast-server", "--bin=holdfast", "--release", "--locked", "--features=cloud")
+
 
 @dataclass(frozen=True)
 class Architecture:
@@ -58,8 +60,8 @@ class Architecture:
         return tools.cargo_executables(*arguments, "-Zbuild-std=std,panic_abort,panic_unwind", env=unstable)
 
     def build_release(self) -> Path:
-        flags = ["--release", "--locked", "--features=cloud"]
-        return self.cargo_executables("build", "--package=holdfast-server", "--bin=holdfast", *flags)[0]
+        """The server with the features of a release, but without profile-guided optimization."""
+        return self.cargo_executables(*BUILD_RELEASE)[0]
 
 
 AMD64 = Architecture("amd64", "x86_64", 62)

@@ -248,8 +248,9 @@ def project_checks() -> Iterator[Check]:
 def checks_with_documents() -> Iterator[Check]:
     """The checks that package documents or run their samples."""
     yield Check("wal-package", "scripts/check-wal-package", 60)
-    yield Check("release-files", "scripts/release", 120, ["dpkg-deb"], preparation="scripts/check-arm64 --prepare")
-    yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 120, ["etcdctl", "go"])
+    # The time includes the instrumented build, the training and the optimized build.
+    yield Check("release-files", "scripts/release", 1200, ["dpkg-deb"], preparation="scripts/check-arm64 --prepare")
+    yield Check("manual", 'scripts/check-manual "$HOLDFAST"', 150, ["go"])
     for part in ("alerts", "dockerfile"):
         yield Check(f"deploy-{part}", f"scripts/check-deploy {part}", 15)
     for part, seconds in (("debian", 60), ("systemd", 240)):
