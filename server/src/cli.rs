@@ -22,22 +22,23 @@ mod equivalents;
 mod groups;
 
 const LONG_ABOUT: &str = "\
-holdfast is a distributed, strongly consistent key-value store for coordination.
+holdfast is a replicated log database: a strongly consistent store for logs, keys and locks.
 
-It replicates keys, transactions, watches, locks and leader elections with Raft. With the default \
-quorums, an acknowledged write survives as long as a majority of the nodes keep their data.
+It replicates every write with Raft. With the default quorums, an acknowledged write survives as \
+long as a majority of the nodes keep their data.
 
 To try it, run `holdfast dev`, which starts a three-node cluster on this machine.";
 
 const AFTER_HELP: &str = "\
 Examples:
   holdfast dev                                 start a local three-node cluster
+  holdfast log append orders paid              append a message to a log
+  holdfast log read orders --follow            read a log, and wait for new messages
   holdfast put city Berlin                     set a key
   holdfast get city                            read a key
   holdfast range --prefix user/                list the keys with a prefix
   holdfast watch --prefix user/                watch those keys for changes
   holdfast txn < changes.txt                   run an atomic transaction
-  holdfast log append orders paid              append a message to a log
   holdfast lock backup -- ./backup.sh          run a command while holding a lock
   holdfast elect main 10.0.0.7 -- ./serve.sh   run a command as the elected leader
   holdfast status                              show each node's role and replication lag
@@ -49,7 +50,7 @@ Run `holdfast COMMAND --help` for the options and examples of a command.
 Exit codes: 0 success, 1 failure, 2 invalid usage, 3 not found, 4 condition false,
 5 unavailable or timed out.";
 
-/// A distributed, strongly consistent key-value store for coordination
+/// A replicated log database: a strongly consistent store for logs, keys and locks
 #[derive(Debug, Parser)]
 #[command(name = "holdfast", version = version(), long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 #[command(arg_required_else_help = true, max_term_width = 100)]

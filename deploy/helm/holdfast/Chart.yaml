@@ -1,6 +1,6 @@
 apiVersion: v2
 name: holdfast
-description: A replicated key-value store that also serves etcd and ZooKeeper clients
+description: A replicated log database that also serves etcd and ZooKeeper clients
 type: application
 version: 0.1.6
 appVersion: 0.1.6

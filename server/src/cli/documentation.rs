@@ -59,7 +59,8 @@ fn holdfast_commands(line: &str) -> Vec<Vec<String>> {
     let own = parts.filter_map(|words| {
         let at = words.iter().position(|word| *word == "holdfast")?;
         let is_run = at == 0 || matches!(words[..at], ["kubectl" | "docker", "exec", ..]);
-        is_run.then(|| words[at..].iter().map(|word| (*word).to_owned()).collect())
+        let arguments = words[at..].iter().take_while(|word| **word != ">");
+        is_run.then(|| arguments.map(|word| (*word).to_owned()).collect())
     });
     own.collect()
 }
@@ -86,7 +87,7 @@ fn is_incomplete(words: &[String], error: &clap::Error) -> bool {
 #[test]
 fn every_documented_command_parses() {
     let mut count = 0;
-    for name in PAGES.into_iter().chain(["../README.md"]) {
+    for name in PAGES.into_iter().chain(["../README.md", "etcd.md", "zookeeper.md"]) {
         for command in shell_lines(&page(name)).iter().flat_map(|line| holdfast_commands(line)) {
             count += 1;
             if let Some(error) = parse_error(&command) {

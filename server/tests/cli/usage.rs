@@ -31,7 +31,7 @@ fn locks_release_help_warns_that_the_holder_continues() {
 fn help_says_what_holdfast_is_and_groups_the_commands() {
     for argument in ["--help", "-h", "help"] {
         let help = run(&mut holdfast(&[argument])).expect(0, &[]);
-        assert!(help.text().lines().next().unwrap().contains("key-value store"), "{help:?}");
+        assert!(help.text().lines().next().unwrap().contains("log database"), "{help:?}");
         let groups = ["\nKeys:\n  put ", "\nSecurity:\n  user ", "\nOptions:\n  -h, --help"];
         assert_contains(help.text(), &groups);
     }

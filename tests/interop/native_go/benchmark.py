@@ -4,7 +4,8 @@
 Both clients load the same three holdfast nodes, and etcd's client also loads three etcd members. The native client then starts calls at
 twice its capacity while it holds a lock: gets of large values over a limited link, and puts that the machine's cores limit.
 
-The PATH needs holdfast (or set $HOLDFAST), etcd, etcdctl, etcd-load and native-load; `scripts/figures native-go` builds them.
+The PATH needs holdfast (or set $HOLDFAST), etcd, etcdctl, etcd-load and native-load.
+`go build` in tests/interop/etcd and tests/interop/native_go builds the last four.
 """
 
 import argparse
