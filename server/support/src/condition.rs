@@ -69,7 +69,7 @@ impl Condition {
             Condition::OutOfSpace => (
                 "out_of_space",
                 "the disk is full",
-                "free space or delete keys, or raise --space-max if it is set",
+                "free space, trim logs or delete keys, or raise --space-max if it is set",
             ),
             Condition::OutOfInodes => (
                 "out_of_inodes",

@@ -262,7 +262,7 @@ fn describe_disk_shortage(cx: &Context<'_, impl Disk, impl Outbox>) -> String {
     if cx.engine.has_space_to_grow() {
         return format!(
             "no disk space for new data on a majority of the nodes, with {} of keys and values; \
-             `holdfast status` names the full nodes; free space or delete keys",
+             `holdfast status` names the full nodes; free space, trim logs or delete keys",
             size(cx.state.read().current_bytes())
         );
     }

@@ -207,7 +207,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 // A node whose files are missing grants no credit, which looks like a full disk.
                 !refuses_growth(&self.raft, &self.engine) || self.engine.health().is_missing_files,
                 || {
-                    "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
+                    "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space, trim logs or delete keys".to_owned()
                 },
             ),
         ]
