@@ -178,6 +178,15 @@ groups:
           summary: "History was compacted before {{ $value }} named readers had read it"
           description: "`holdfast tail --readers` lists their positions. Resynchronize each reader, or remove an abandoned one with `holdfast tail --forget NAME`."
 
+      - alert: HoldfastConsumerOvertaken
+        expr: max without (instance, pod) (holdfast_log_overtaken_consumers) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log {{ $labels.log }} has discarded messages that {{ $value }} consumers had not read"
+          description: "`holdfast log list` shows each consumer's position. Let the consumer skip the missed messages, or remove an abandoned one with `holdfast log forget`, and consider a longer retention."
+
       - alert: HoldfastQuotaNearlyFull
         expr: max without (instance, pod) (holdfast_quota_keys / holdfast_quota_keys_max > 0.9 or holdfast_quota_bytes / holdfast_quota_bytes_max > 0.9)
         for: 5m

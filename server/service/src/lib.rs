@@ -71,5 +71,5 @@ pub use self::limits::{
 pub use self::queue::ClientQueue;
 pub use self::service::retry::{RETRY_INTERVAL, Retry};
 pub use self::service::znodes::{ZnodeStats, Znodes};
-pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
+pub use self::service::{LogSummary, NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::watch::MatchPass;

@@ -140,6 +140,15 @@ impl<'a> LogView<'a> {
         }
     }
 
+    /// Returns whether messages were discarded that a consumer at `position` has not read. The result
+    /// is also true if only a gap in a merged batch lies between the position and a trim.
+    pub fn has_overtaken(&self, position: u64) -> bool {
+        let is_trimmed = |batch: BatchRef<'_>| batch.first().max(position) < self.head.floor;
+        // Position 0 stands for the oldest retained message.
+        position > 0
+            && (position <= self.head.deleted || self.batch_from(position).is_some_and(is_trimmed))
+    }
+
     pub(crate) fn batch_from(&self, position: u64) -> Option<BatchRef<'a>> {
         self.batches_from(position).next()
     }

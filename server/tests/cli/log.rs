@@ -53,6 +53,27 @@ fn read_prints_the_appended_messages_with_their_positions() {
     assert!(messages[0]["time_ms"].as_u64().unwrap() > 0 && messages.len() == 2, "{messages:?}");
 }
 
+/// Regression: once its unread messages were discarded, a stopped consumer had a lag of 0, and no
+/// metric told it apart from a consumer that had read everything.
+#[test]
+fn metrics_count_the_consumers_that_have_missed_messages() {
+    let (node, positions) = node_with_a_log();
+    assert_eq!(read(&node, "l --as stopped --limit 1"), "a");
+    assert_eq!(read(&node, "l --as current"), "a b c d");
+    let lag_and_overtaken = || {
+        let lag = r#"holdfast_log_consumer_lag_messages{log="l",consumer="stopped"}"#;
+        let overtaken = r#"holdfast_log_overtaken_consumers{log="l"}"#;
+        [lag, overtaken].map(|series| node.cluster.metric(1, series))
+    };
+    let trims = [(positions[1], 3.0, 0.0), (positions[2], 2.0, 1.0), (positions[3] + 1, 0.0, 1.0)];
+    for (before, lag, overtaken) in trims {
+        log(&node, &format!("trim l --before {before}")).expect(0, &[]);
+        assert_eq!(lag_and_overtaken(), [Some(lag), Some(overtaken)], "trimmed before {before}");
+    }
+    read(&node, "l --as stopped --skip-missed");
+    assert_eq!(lag_and_overtaken(), [Some(0.0); 2]);
+}
+
 #[test]
 fn read_starts_at_a_position_a_time_or_the_end() {
     let (node, positions) = node_with_a_log();

@@ -491,7 +491,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_raft_peer_round_trip_seconds",
         kind: Kind::Histogram,
         labels: &["peer"],
-        help: "Round-trip time to the peer through both event loops, sampled about once per second. A peer older than 0.1.4 yields no samples",
+        help: "Round-trip time to the peer through both event loops, sampled about once per second",
         read: |snapshot| from_peers(snapshot, |id| id.to_string(), |peer| peer.round_trips.load()),
     },
     Metric {

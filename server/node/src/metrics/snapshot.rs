@@ -52,7 +52,7 @@ pub(crate) struct Snapshot {
     /// The size of the znode tree. `None` while the node does not serve clients.
     pub(crate) tree: Option<ZnodeStats>,
     /// The first logs by name.
-    pub(crate) logs: Vec<protocol::LogStatus>,
+    pub(crate) logs: Vec<service::LogSummary>,
     /// Whether the names of logs and consumers must not be shown.
     pub(crate) hides_names: bool,
     /// Whether the node passes its readiness checks.
@@ -68,7 +68,7 @@ impl Snapshot {
         node: Node,
         report: Option<Box<Report>>,
         tree: Option<ZnodeStats>,
-        (logs, hides_names): (Vec<protocol::LogStatus>, bool),
+        (logs, hides_names): (Vec<service::LogSummary>, bool),
         is_ready: bool,
     ) -> Snapshot {
         let used_bytes = report.as_ref().map_or(0, |report| report.used_bytes);
