@@ -290,7 +290,8 @@ fn cancelled_calls_lose_and_repeat_nothing() {
         let mut consumer = log.consumer("c").await.unwrap();
         for round in 0..20 {
             // The response to this request has no message, and is out of date when it is taken.
-            assert!(poll_once(consumer.try_next()).is_none());
+            // If this thread is preempted during the poll, the response can arrive within it.
+            assert!(poll_once(consumer.try_next()).is_none_or(|it| it.unwrap().is_empty()));
             client.settle().await.unwrap();
             log.append([round.to_string()]).await.unwrap();
             assert_eq!(values(&consumer.try_next().await.unwrap()), [round.to_string()]);
