@@ -55,6 +55,10 @@ fn spans(text: &str) -> Vec<String> {
 /// Extracts the `holdfast` invocations from a shell line, including those in pipelines and after
 /// `kubectl exec` or `docker exec`.
 fn holdfast_commands(line: &str) -> Vec<Vec<String>> {
+    // A quoted argument is one word.
+    let mut pieces: Vec<String> = line.split('\'').map(str::to_owned).collect();
+    pieces.iter_mut().skip(1).step_by(2).for_each(|quoted| *quoted = quoted.replace(' ', "_"));
+    let line = pieces.concat();
     let parts = line.split(['|', ';', '&']).map(|part| part.split_whitespace().collect::<Vec<_>>());
     let own = parts.filter_map(|words| {
         let at = words.iter().position(|word| *word == "holdfast")?;
@@ -67,7 +71,7 @@ fn holdfast_commands(line: &str) -> Vec<Vec<String>> {
 
 fn parse_error(words: &[String]) -> Option<clap::Error> {
     // Substitute a number for each placeholder that the reader would fill in.
-    let is_placeholder = |word: &str| matches!(word, "ID" | "N" | "…");
+    let is_placeholder = |word: &str| matches!(word, "ID" | "N" | "PID" | "…");
     let words = words.iter().map(|word| if is_placeholder(word) { "1" } else { word });
     Cli::try_parse_from(words).err().filter(|error| error.kind() != ErrorKind::DisplayHelp)
 }
