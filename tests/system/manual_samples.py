@@ -214,7 +214,7 @@ class Background(Process):
 
 
 class Job(Process):
-    """A pipeline that the reader starts with `&`. It writes to a file, and ends by itself."""
+    """A pipeline that the reader starts with `&`. It writes to a file, and exits without a signal."""
 
     def __init__(self, command: str, file: Path, environment: dict[str, str], stack: ExitStack) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
