@@ -36,7 +36,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use protocol::{
     BulkRequest, BulkResponse, Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX,
-    Hello, Login, Origin, Request, Response, Welcome, frame,
+    Hello, Limits, Login, Origin, Request, Response, VALUE_BYTES_MAX, Welcome, frame,
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -48,6 +48,12 @@ use crate::tls::{Connector, Stream, Tls, refusal, wrap_stream};
 
 /// How much space the input buffer reserves for socket reads, in bytes.
 const READ_BYTES: usize = 64 * 1024;
+
+/// Returns the maximum size of a response body after the handshake, in bytes. It does not depend on
+/// the node's value limit, because a value may have been stored under a higher one.
+pub(crate) fn reply_body_bytes_max() -> u32 {
+    Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max()
+}
 
 /// A response and the ID of its request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -243,8 +249,7 @@ impl Connection {
     }
 
     fn take_frame(&mut self) -> Result<Option<Frame>, Error> {
-        frame::decode(&mut self.input, self.welcome.limits.reply_body_bytes_max())
-            .map_err(malformed)
+        frame::decode(&mut self.input, reply_body_bytes_max()).map_err(malformed)
     }
 
     fn lost(&self, error: &io::Error) -> Error {

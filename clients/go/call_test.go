@@ -212,6 +212,28 @@ func TestMalformedReplyIsAnError(t *testing.T) {
 	}
 }
 
+// Regression: once an operator had lowered the value limit, the client failed on the larger values
+// that the cluster already stored.
+func TestValueAboveTheLimitOfTheNodeIsReadable(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		value := make([]byte, valueBytesMax)
+		n.handle(wire.Get, func(r fakeRequest) {
+			r.send(wire.Got, func(e *wire.Encoder) {
+				e.Uint64(2)
+				e.Bool(true)
+				for _, field := range []uint64{2, 2, 1, 0} {
+					e.Uint64(field)
+				}
+				e.Bytes(value)
+			})
+		})
+		got, err := n.client.Get(t.Context(), "key")
+		if err != nil || !bytes.Equal(got.Value, value) {
+			t.Fatalf("read %d of %d bytes: %v", len(got.Value), len(value), err)
+		}
+	})
+}
+
 func TestInvalidRequestIsNotSent(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
 		n.version = versionAppend - 1

@@ -117,7 +117,7 @@ func (c *conn) fill() error {
 
 func (c *conn) appendFrames(frames []wire.Frame) ([]wire.Frame, error) {
 	for {
-		frame, ok, err := c.reader.Next(c.replyBytesMax)
+		frame, ok, err := c.reader.Next(replyBytesMax)
 		if !ok {
 			return frames, err
 		}

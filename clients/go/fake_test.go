@@ -127,7 +127,7 @@ func (n *fakeNode) welcome(r fakeRequest) {
 
 func (r fakeRequest) send(kind wire.Kind, body func(*wire.Encoder)) {
 	var e wire.Encoder
-	e.Begin(nil, valueBytesMax)
+	e.Begin(nil, replyBytesMax)
 	body(&e)
 	frame, _ := e.End(wire.Header{Kind: kind, ID: r.ID})
 	r.turn <- struct{}{}

@@ -198,9 +198,9 @@ func goldenReplies() map[string]any {
 			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4}},
 		}}},
 
-		"welcome":                welcome{1, goldenCluster, 1, leader, 1_060_864, 2_109_440, 4096, 16 << 20},
-		"welcome_version_5":      welcome{5, goldenCluster, 1, leader, 1_060_864, 2_109_440, 4096, 16 << 20},
-		"welcome_without_leader": welcome{1, goldenCluster, 1, nil, 1_060_864, 2_109_440, 4096, 16 << 20},
+		"welcome":                welcome{1, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
+		"welcome_version_5":      welcome{5, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
+		"welcome_without_leader": welcome{1, goldenCluster, 1, nil, 1_060_864, 4096, 16 << 20},
 		"node_status":            nodeStatus{leader, []member{{2, "127.0.0.1:7412"}, {3, "127.0.0.1:7413"}, {4, "127.0.0.1:7414"}, {5, "127.0.0.1:7415"}}},
 		"put_done":               uint64(12),
 		"deleted":                DeleteResult{Revision: 12, Deleted: 3},

@@ -18,11 +18,13 @@ const (
 	handshakeBytesMax = 16 << 10
 	keyBytesMax       = 4096
 	valueBytesMax     = 8 << 20
-	pageBytesMax      = 1 << 20
 	// slackBytes is the room in a body for everything but keys and values.
-	slackBytes  = 4096
-	txnOpsMax   = 30_000
-	txnDepthMax = 64
+	slackBytes = 4096
+	// replyBytesMax fits a watch event with two values. It does not depend on the node's value limit,
+	// because a value may have been stored under a higher one.
+	replyBytesMax = 2*valueBytesMax + 2*keyBytesMax + slackBytes
+	txnOpsMax     = 30_000
+	txnDepthMax   = 64
 	// timeBit marks a lifetime as a TTL or an expiry time, as opposed to a session ID.
 	timeBit = 1 << 63
 )
@@ -97,8 +99,8 @@ type welcome struct {
 	cluster clusterID
 	node    uint64
 	leader  *member
-	// The largest bodies on this connection.
-	requestBytesMax, replyBytesMax int
+	// The largest request body on this connection.
+	requestBytesMax int
 	// The node stops reading from a connection that has more requests in flight.
 	inflightMax, inflightBytesMax int64
 }
@@ -108,7 +110,6 @@ func decodeWelcome(d *wire.Decoder) welcome {
 	w := welcome{version: d.Uint16(), cluster: d.Uint128(), node: d.Uint64(), leader: decodeLeader(d)}
 	keyBytes, valueBytes := int(min(d.Uint32(), keyBytesMax)), int(min(d.Uint32(), valueBytesMax))
 	w.requestBytesMax = valueBytes + 2*keyBytes + slackBytes
-	w.replyBytesMax = max(w.requestBytesMax+valueBytes, pageBytesMax+slackBytes)
 	w.inflightMax, w.inflightBytesMax = int64(d.Uint32()), int64(d.Uint32())
 	d.SkipExtensions()
 	return w

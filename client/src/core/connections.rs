@@ -11,6 +11,7 @@ use super::conn::{
 use super::window::CallWindow;
 use super::{ConnId, Core, Micros, Output, Pending, Ticket, is_loopback_endpoint};
 use crate::Error;
+use crate::connection::reply_body_bytes_max;
 
 /// How long a control connection may be silent while the client's own data fills the link, in
 /// microseconds. A router's queue can delay all connections, and a new one would be no faster.
@@ -115,7 +116,7 @@ impl Core {
     /// Returns the current size limit for frame bodies received on a connection, in bytes.
     pub fn body_bytes_max(&self, conn: ConnId) -> u32 {
         match self.conns.get(&conn) {
-            Some(link) if link.phase == Phase::Ready => link.limits.reply_body_bytes_max(),
+            Some(link) if link.phase == Phase::Ready => reply_body_bytes_max(),
             _ => protocol::HANDSHAKE_BODY_BYTES_MAX,
         }
     }

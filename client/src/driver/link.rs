@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use protocol::{HANDSHAKE_BODY_BYTES_MAX, Header, Limits, VALUE_BYTES_MAX, frame};
+use protocol::{HANDSHAKE_BODY_BYTES_MAX, Header, frame};
 
 use super::Event;
-use crate::connection::{poll_read_some, poll_write_all};
+use crate::connection::{poll_read_some, poll_write_all, reply_body_bytes_max};
 use crate::tls::Stream;
 
 pub(super) struct Link {
@@ -66,9 +66,7 @@ impl Link {
             report(Event::Disconnected(error));
             return Poll::Ready(());
         }
-        // The link does not know the server's limit on message size, so it uses the protocol's
-        // maximum. That is safe, because the input buffer grows only as bytes arrive.
-        let after_handshake = Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max();
+        let after_handshake = reply_body_bytes_max();
         report(Event::Progressed);
         let mut rest = &self.input[..];
         loop {

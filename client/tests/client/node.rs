@@ -14,7 +14,7 @@ use client::{
     BulkClient, Client, ClientOptions, Connection, Error, KeyRange, Login, Order, Scan, Wait,
     Watch, Watcher,
 };
-use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
+use protocol::{Certainty, Consistency, ErrorCode, Expect, Hello, Origin, Request, Response};
 
 use crate::fake::{self, Fake, Fault, proxy};
 use crate::in_time;
@@ -270,6 +270,28 @@ async fn connection_matches_many_replies_to_their_requests() {
     assert_eq!(answered, expected, "the fake node responds in order");
     assert_eq!(replies.last().map(|reply| &reply.response), Some(&Response::Pong));
     assert_eq!(node.executed(), 1000);
+}
+
+/// Regression: once an operator had lowered the value limit, a `Connection` failed on the larger
+/// values that the cluster already stored.
+#[tokio::test]
+async fn value_above_the_limit_of_the_node_is_readable() {
+    let node = Fake::leader().await;
+    let value = vec![7; protocol::VALUE_BYTES_MAX];
+    let mut connection = Connection::connect(&node.addr(), &Hello::new("test")).await.unwrap();
+    assert!(value.len() > connection.welcome().limits.reply_body_bytes_max() as usize);
+    // The fake node does not enforce its limit.
+    connection.submit_put(Origin::NONE, b"k", &value);
+    connection.submit_get(Consistency::Linearizable, b"k");
+    let mut replies = Vec::new();
+    while replies.len() < 2 {
+        in_time(connection.exchange(&mut replies)).await.unwrap();
+    }
+    let Response::Get { item: Some(item), .. } = &replies[1].response else {
+        panic!("the response has no value");
+    };
+    assert!(item.value == value);
+    assert!(client(&[&node]).get("k").await.unwrap().item.unwrap().value == value);
 }
 
 #[tokio::test]

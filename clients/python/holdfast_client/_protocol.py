@@ -19,8 +19,8 @@ HANDSHAKE_BYTES_MAX = 16 << 10
 """The limit on a message body until the handshake is complete."""
 FIELDS_BYTES = 4096
 """The allowance in a message body for fields other than keys and values."""
-PAGE_BYTES = 1_052_672
-"""The limit on the body of a paginated response."""
+REPLY_BYTES_MAX = 16_789_504
+"""The limit on a response body. It does not depend on the node's value limit, because a value may have been stored under a higher one."""
 
 PING_SECONDS = 0.25
 """The client pings a node after this many seconds without traffic, if a request is outstanding."""
@@ -302,9 +302,8 @@ class ConnectionState:
         self._link.login_grace.accept(self._login)
         self._record_round_trip(self._opened_at)
         self._link.node, self._link.was_leader = welcome.node, welcome.leader is not None and welcome.leader.node == welcome.node
-        keys, value = 2 * welcome.key_bytes_max, welcome.value_bytes_max
-        self._request_bytes_max = value + keys + FIELDS_BYTES
-        self._reader.body_bytes_max = max(2 * value + keys + FIELDS_BYTES, PAGE_BYTES)
+        self._request_bytes_max = welcome.value_bytes_max + 2 * welcome.key_bytes_max + FIELDS_BYTES
+        self._reader.body_bytes_max = REPLY_BYTES_MAX
 
     def _end(self, reason: Error) -> None:
         if self.ended is None:

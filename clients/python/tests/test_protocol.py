@@ -17,7 +17,7 @@ from holdfast_client._credentials import _login
 from holdfast_client._frames import HEADER, FrameReader, encode_body, encode_frame
 from holdfast_client._links import Link
 from holdfast_client._protocol import DEAD_SECONDS, PING_SECONDS, ConnectionState
-from holdfast_client._types import Consistency
+from holdfast_client._types import Consistency, Item
 from holdfast_client.errors import error_of
 
 GET = encode_body(m.Get(Consistency.LINEARIZABLE, "city"))
@@ -161,6 +161,14 @@ class ConnectionStates(unittest.TestCase):
         answer = self.state.responses.pop(self.state.send(encode_body(m.Put(m.NO_SESSION, "k", b"x" * (2 << 20))), 0.0))
         self.assertEqual((answer.code, answer.certainty), (Code.TOO_LARGE, m.Certainty.NOT_DONE))
         self.assertFalse(self.state.outgoing)
+
+    def test_value_above_the_limit_of_the_node_is_readable(self) -> None:
+        """Regression: once an operator had lowered the value limit, the client failed on the larger values that the cluster stored."""
+        self.handshake()
+        request_id, got = self.state.send(GET, 0.0), m.Got(9, Item(2, 2, 1, 0, b"x" * (8 << 20)))
+        self.state.receive(frame(request_id, got), 0.0)
+        self.assertIsNone(self.state.ended)
+        self.assertTrue(self.state.responses.pop(request_id) == got)
 
     def test_unsupported_request_is_not_sent_to_an_older_node(self) -> None:
         self.state.receive(frame(self.state.hello_id, WELCOME._replace(version=1)), 0.0)
