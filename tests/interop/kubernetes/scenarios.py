@@ -127,8 +127,12 @@ def scale(api: ControlPlane, replicas: int) -> None:
     api.request("PATCH", f"{DEPLOYMENTS}/load", {"spec": {"replicas": replicas}})
 
     def is_scheduled() -> bool:
-        pods = api.list(f"{CORE}/pods")[0].values()
-        return len(pods) == replicas and all(pod["spec"].get("nodeName") for pod in pods)
+        pods = api.list(f"{CORE}/pods")[0]
+        # kube-apiserver marks a pod and deletes it in two writes. If the second one fails, a kubelet repeats it, and these nodes have none.
+        for name, pod in pods.items():
+            if "deletionTimestamp" in pod["metadata"]:
+                api.send("DELETE", f"{CORE}/pods/{name}")
+        return len(pods) == replicas and all(pod["spec"].get("nodeName") for pod in pods.values())
 
     retry_until(f"{replicas} pods are scheduled", is_scheduled)
 
