@@ -36,24 +36,19 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use protocol::{
     BulkRequest, BulkResponse, Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX,
-    Hello, Limits, Login, Origin, Request, Response, VALUE_BYTES_MAX, Welcome, frame,
+    Hello, Login, Origin, Request, Response, Welcome, frame,
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::Error;
+use crate::core::reply_body_bytes_max;
 use crate::resolver::{self, NodeAddr};
 use crate::tls::{Connector, Stream, Tls, refusal, wrap_stream};
 
 /// How much space the input buffer reserves for socket reads, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-
-/// Returns the maximum size of a response body after the handshake, in bytes. It does not depend on
-/// the node's value limit, because a value may have been stored under a higher one.
-pub(crate) fn reply_body_bytes_max() -> u32 {
-    Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max()
-}
 
 /// A response and the ID of its request.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -55,7 +55,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use protocol::{Hello, IfNotLeader, LogRequest, Login, Request, Response};
+use protocol::{Hello, IfNotLeader, Limits, LogRequest, Login, Request, Response, VALUE_BYTES_MAX};
 
 use self::backoff::Jitter;
 pub(crate) use self::backoff::LEADER_SEARCH_US_MAX;
@@ -481,6 +481,12 @@ impl Core {
     fn conn_mut(&mut self, conn: ConnId) -> &mut Conn {
         self.conns.get_mut(&conn).expect("a connection stays in `conns` until it is dropped")
     }
+}
+
+/// Returns the maximum size of a response body after the handshake, in bytes. It does not depend on
+/// the node's value limit, because a value may have been stored under a higher one.
+pub(crate) fn reply_body_bytes_max() -> u32 {
+    Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max()
 }
 
 /// Returns whether `endpoint` is `localhost` or a loopback address.

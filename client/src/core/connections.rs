@@ -9,9 +9,10 @@ use super::conn::{
     TimerAction,
 };
 use super::window::CallWindow;
-use super::{ConnId, Core, Micros, Output, Pending, Ticket, is_loopback_endpoint};
+use super::{
+    ConnId, Core, Micros, Output, Pending, Ticket, is_loopback_endpoint, reply_body_bytes_max,
+};
 use crate::Error;
-use crate::connection::reply_body_bytes_max;
 
 /// How long a control connection may be silent while the client's own data fills the link, in
 /// microseconds. A router's queue can delay all connections, and a new one would be no faster.

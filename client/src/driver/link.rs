@@ -9,7 +9,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use protocol::{HANDSHAKE_BODY_BYTES_MAX, Header, frame};
 
 use super::Event;
-use crate::connection::{poll_read_some, poll_write_all, reply_body_bytes_max};
+use crate::connection::{poll_read_some, poll_write_all};
+use crate::core::reply_body_bytes_max;
 use crate::tls::Stream;
 
 pub(super) struct Link {

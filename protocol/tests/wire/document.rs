@@ -181,14 +181,12 @@ fn documented_version_table_lists_new_requests() {
 fn documented_limits_match_code() {
     let document = document();
     let limits = protocol::Limits::default();
+    let highest = protocol::Limits::with_value_bytes_max(protocol::VALUE_BYTES_MAX);
     for (row, number) in [
         ("body of the hello", u64::from(protocol::HELLO_BODY_BYTES_MAX)),
         ("body of the reply to the hello", u64::from(protocol::HANDSHAKE_BODY_BYTES_MAX)),
         ("body of a request after the handshake", protocol::FRAME_SLACK_BYTES as u64),
-        (
-            "body of a reply after it",
-            (protocol::RANGE_PAGE_BYTES_MAX + protocol::FRAME_SLACK_BYTES) as u64,
-        ),
+        ("body of a reply after it", u64::from(highest.reply_body_bytes_max())),
         ("key, lock name", u64::from(limits.key_bytes_max)),
         ("value", protocol::VALUE_BYTES_MAX_DEFAULT as u64),
         ("value", protocol::VALUE_BYTES_MAX as u64),
