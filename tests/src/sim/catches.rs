@@ -78,7 +78,7 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Crash, "HardStateLost"),
     within(20, Profile::Crash, "RunSlotsNotListed"),
     within(200, Profile::Crash, "FeedGapSkipped"),
-    within(200, Profile::Crash, "UnwrittenChangeFreed"),
+    within(20, Profile::Crash, "UnwrittenChangeFreed"),
     within(20, Profile::Crash, "HeldSlotFreed"),
     within(20, Profile::Crash, "IndexApart"),
     within(20, Profile::Crash, "SlotDirNotSynced"),

@@ -33,6 +33,7 @@ use super::script::Script;
 use super::trace::Trace;
 
 mod drivers;
+mod feeds;
 mod outcome;
 mod partition;
 
@@ -261,6 +262,7 @@ impl World {
             if self.ctx.now_us() / 1_000_000 != second {
                 second = self.ctx.now_us() / 1_000_000;
                 turns = self.ctx.counters.turns;
+                self.check_feeds()?;
             }
             if self.ctx.counters.turns - turns > TURNS_PER_SECOND_MAX {
                 return Err("a replica is busy-looping".to_owned());
