@@ -132,6 +132,8 @@ struct World {
     /// Whether the run's one final rebuild has happened. That rebuild covers the nodes whose disks
     /// were still corrupt after fault injection stopped.
     has_rebuilt_unhealed: bool,
+    /// The indexes of the nodes that stay connected while a minority is cut off after the faults.
+    majority: Vec<u64>,
 }
 
 /// Runs one seed to completion. The report is returned even if the seed fails.
@@ -231,6 +233,7 @@ impl World {
             faults_left: options.faults_max.unwrap_or(u64::MAX),
             quiet_ends_us: 0,
             has_rebuilt_unhealed: false,
+            majority: Vec::new(),
             awaits_enforcement: plan.has_outsiders,
             plan,
             ctx,
@@ -649,6 +652,7 @@ impl World {
             && self.ctx.now_us() + PHASE_TIMEOUT_US / 2 >= self.phase_ends_us
         {
             self.rebuild_unhealed();
+            self.reconnect_for_history();
         }
         if self.phase != Phase::Over {
             self.ctx.schedule.after(POLL_US, Event::CheckPhase);

@@ -191,6 +191,12 @@ const ALL: &[Regression] = &[
         story: "a watcher's application kept stalling after the faults had ended, and so used up \
                 the time for catching up",
     },
+    Regression {
+        seed: 1_015_503_049_656,
+        profile: "logs",
+        story: "two voters dropped the same changes on full disks; the simulator cut off the \
+                third, and still expected a watch to get those changes",
+    },
 ];
 
 #[test]

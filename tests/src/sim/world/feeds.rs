@@ -1,4 +1,8 @@
-//! Checks that the cluster keeps the history that it has not compacted.
+//! Finds the retained changes that a group of nodes has lost.
+
+use std::ops::Range;
+
+use protocol::ChangePosition;
 
 use super::World;
 use crate::sim::node::Node;
@@ -13,11 +17,24 @@ impl World {
         if !matches!(self.plan.profile, Profile::Calm | Profile::Crash | Profile::Partition) {
             return Ok(());
         }
-        let gap_of = |node: &Node| node.replica()?.state().read().feed().gap();
-        let gaps = self.nodes.iter().map(gap_of).collect::<Option<Vec<_>>>().unwrap_or_default();
-        match gaps.into_iter().reduce(|a, b| a.start.max(b.start)..a.end.min(b.end)) {
-            Some(lost) if !lost.is_empty() => Err(format!("no node has the changes {lost:?}")),
-            Some(_) | None => Ok(()),
+        match common_gap(&self.nodes.iter().collect::<Vec<_>>()) {
+            Some(lost) => Err(format!("no node has the changes {lost:?}")),
+            None => Ok(()),
         }
+    }
+}
+
+/// Returns the first changes that are missing from the feeds of all `nodes`. A node that is down
+/// counts as having all changes.
+pub(super) fn common_gap(nodes: &[&Node]) -> Option<Range<ChangePosition>> {
+    let mut from = ChangePosition::default();
+    loop {
+        let gap_of = |node: &&Node| node.replica()?.state().read().feed().gap_from(from);
+        let gaps = nodes.iter().map(gap_of).collect::<Option<Vec<_>>>()?;
+        let common = gaps.into_iter().reduce(|a, b| a.start.max(b.start)..a.end.min(b.end))?;
+        if !common.is_empty() {
+            return Some(common);
+        }
+        from = common.start;
     }
 }

@@ -3,6 +3,7 @@
 use raft::NodeId;
 
 use super::World;
+use super::feeds::common_gap;
 use crate::sim::links::host_of;
 use crate::sim::node::Node;
 
@@ -37,6 +38,19 @@ impl World {
         if self.is_quorum(&present) {
             self.cut(&absent, &present, talks, listens);
             self.ctx.counters.count_fault("left-out");
+            self.majority = present;
+        }
+    }
+
+    /// Reconnects the minority if every node of the majority lacks the same changes, as after a
+    /// shortage of disk space. The leader compacts those changes only if no member has them, so a
+    /// watch that needs them must wait for the minority.
+    pub(super) fn reconnect_for_history(&mut self) {
+        let is_connected = |node: &&Node| self.majority.contains(&(node.id().0 - 1));
+        if let Some(gap) = common_gap(&self.nodes.iter().filter(is_connected).collect::<Vec<_>>()) {
+            self.majority.clear();
+            self.ctx.network.heal();
+            self.ctx.note(&[], || format!("reconnected: the majority lacks the changes {gap:?}"));
         }
     }
 
