@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The last error from each node since the leader last responded, for use in timeout messages.
+/// The last error from each node since the leader last served a request, for timeout messages.
 /// Errors are kept per node, because the most recent error overall may be the least informative.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastErrors(BTreeMap<String, String>);
@@ -24,11 +24,9 @@ impl LastErrors {
         self.0.is_empty()
     }
 
-    /// Clears the recorded errors, once the leader responds again.
+    /// Clears the recorded errors, once the leader serves requests again.
     pub(super) fn clear(&mut self) {
-        if !self.is_empty() {
-            self.0.clear();
-        }
+        self.0.clear();
     }
 }
 

@@ -89,12 +89,11 @@ impl Core {
     }
 
     /// Handles a successful response on `conn`. If the response came from the presumed leader,
-    /// resets the backoff and clears the recorded errors.
+    /// resets the backoff.
     pub(super) fn leader_answered(&mut self, conn: ConnId) {
         let endpoint = self.conn(conn).endpoint;
         if endpoint == self.endpoints.leader() {
             self.leader_failures = 0;
-            self.last_errors.clear();
             self.rejection = None;
         }
     }

@@ -325,8 +325,11 @@ impl Core {
         }
         if let Response::Status(status) = &response {
             self.check_for_new_leader(now, conn, status);
+            // Even a node that cannot serve returns its status, so the recorded errors stay.
+            self.record_contact(now, conn);
+        } else {
+            self.record_success(now, conn);
         }
-        self.record_success(now, conn);
         if !matches!(response, Response::SessionOpened { .. } | Response::SessionAlive { .. }) {
             self.finish(ticket, Ok(response));
         } else if let Some(response) = self.confirm_late_open(now, ticket, response) {
@@ -334,10 +337,20 @@ impl Core {
         }
     }
 
+    /// Records that the node on `conn` has served a request. If it is the presumed leader, clears
+    /// the recorded errors.
+    #[inline]
+    fn record_success(&mut self, now: Micros, conn: ConnId) {
+        if !self.last_errors.is_empty() && self.conn(conn).endpoint == self.endpoints.leader() {
+            self.last_errors.clear();
+        }
+        self.record_contact(now, conn);
+    }
+
     /// Resets the backoff after a successful response on `conn`, and requests the other nodes'
     /// addresses if the client does not have them, or if a node has moved.
     #[inline]
-    fn record_success(&mut self, now: Micros, conn: ConnId) {
+    fn record_contact(&mut self, now: Micros, conn: ConnId) {
         self.leader_answered(conn);
         self.needs_discovery |= self.endpoints.take_moved();
         if std::mem::take(&mut self.needs_discovery) {

@@ -49,6 +49,25 @@ fn new_leader_that_is_not_among_the_endpoints_is_probed_too() {
     assert_eq!(world.take("c:1").request, get());
 }
 
+/// Regression: in a cluster whose leaders could not serve, a probe that found the next leader
+/// erased the errors of the nodes, and the timeout did not name the cause.
+#[test]
+fn timeout_reports_errors_from_before_a_probe() {
+    let mut world = World::new(&["a:1", "b:1"]);
+    let ticket = world.call(get(), 600 * MS);
+    world.welcome("a:1", 1, None);
+    let cause = "entries are corrupt";
+    world.answer("a:1", Response::Error(protocol::Error::not_done(ErrorCode::Unavailable, cause)));
+    world.advance(50 * MS);
+    world.welcome("b:1", 2, None);
+    assert_eq!(world.take("b:1").request, get());
+    world.advance(300 * MS);
+    assert_eq!(world.answer("a:1", status(1, Role::Leader)), Request::Status);
+    world.advance(250 * MS);
+    let error = world.result(ticket).unwrap_err();
+    assert!(error.to_string().contains(&format!("a:1: {cause}")), "{error}");
+}
+
 #[test]
 fn sessionless_write_stays_on_old_leader_while_later_writes_move() {
     let (mut world, first) = unanswered(put());
