@@ -1121,7 +1121,7 @@ impl Node {
             ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
         if ctx.oracle.is_flipped(self.id, self.start) {
-            ctx.watch_checker.record_untrusted(state.revision());
+            ctx.watch_checker.record_untrusted(&state);
         } else if let Err(reason) = check_state(&state, ctx) {
             ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{ChangePosition, Event, Item, Watch};
-use state::{ItemRef, LOG_KEYS, RESERVED_KEYS, RevisionError, State};
+use state::{ChangeRef, ItemRef, LOG_KEYS, RESERVED_KEYS, RevisionError, State};
 
 use super::values::expand;
 
@@ -57,6 +57,16 @@ impl KeyVersion {
 }
 
 impl Change {
+    fn stored(change: &ChangeRef<'_>, state: &State) -> Change {
+        Change {
+            revision: change.revision,
+            time_ms: state.revision_meta(change.revision).ms,
+            key: Bytes::copy_from_slice(&change.key.bytes()),
+            before: change.before.map(KeyVersion::stored),
+            after: change.after.map(KeyVersion::stored),
+        }
+    }
+
     fn from_event(event: &Event) -> Change {
         Change {
             revision: event.revision,
@@ -105,9 +115,10 @@ pub struct WatchChecker {
     /// the cluster began to keep history are not included.
     changes: Vec<(ChangePosition, Change)>,
     newest: u64,
-    /// The newest revision applied by a node with corrupt memory. Changes from such nodes are not
-    /// recorded.
+    /// The newest revision applied by a node with corrupt memory.
     untrusted_revision: u64,
+    /// The changes that nodes with corrupt memory have applied, in order.
+    untrusted_changes: Vec<Change>,
     /// Responses whose check is deferred because they include revisions not recorded yet.
     early: Vec<WatchResponse>,
     /// Whether changes may be compacted before they are recorded, as an import batch does.
@@ -148,14 +159,7 @@ impl WatchChecker {
             let before = change.revision - 1;
             at = if at.revision == before { at } else { before.into() };
             at.changes += 1;
-            let change = Change {
-                revision: change.revision,
-                time_ms: state.revision_meta(change.revision).ms,
-                key: Bytes::copy_from_slice(&change.key.bytes()),
-                before: change.before.map(KeyVersion::stored),
-                after: change.after.map(KeyVersion::stored),
-            };
-            self.changes.push((at, change));
+            self.changes.push((at, Change::stored(&change, state)));
         }
         self.newest = state.revision();
         let (known, early) = std::mem::take(&mut self.early)
@@ -165,10 +169,35 @@ impl WatchChecker {
         known.iter().try_for_each(|response: &WatchResponse| self.check(response))
     }
 
-    /// Records that a node with a possibly corrupt state machine has applied `revision`. The
-    /// revision is exempt from checks until an intact node applies it, which may never happen.
-    pub fn record_untrusted(&mut self, revision: u64) {
-        self.untrusted_revision = self.untrusted_revision.max(revision);
+    /// Records the new changes in a possibly corrupt state. Their revisions are exempt from checks
+    /// until an intact node applies them, which may never happen.
+    pub fn record_untrusted(&mut self, state: &State) {
+        if state.revision() <= self.untrusted_revision {
+            return;
+        }
+        let after = match state.changes_after(self.untrusted_revision.into()).err() {
+            Some(
+                RevisionError::Compacted { oldest, .. }
+                | RevisionError::BeforeWindow { oldest, .. },
+            ) => oldest - 1,
+            _ => self.untrusted_revision,
+        };
+        let changes = state.changes_after(after.into()).into_iter().flatten();
+        self.untrusted_changes.extend(changes.map(|change| Change::stored(&change, state)));
+        self.untrusted_revision = state.revision();
+    }
+
+    /// Whether a node with corrupt memory made other changes than the intact nodes in a revision
+    /// that `response` covers. A bit flip can decide a condition of a transaction, and the node
+    /// sends the resulting events until its self-check finds the flip.
+    fn covers_diverged_revision(&self, response: &WatchResponse) -> bool {
+        let WatchResponse { after, upto, .. } = response;
+        let covered = after.revision + 1..=upto.revision + u64::from(upto.changes > 0);
+        self.untrusted_changes.chunk_by(|a, b| a.revision == b.revision).any(|untrusted| {
+            let revision = untrusted[0].revision;
+            let intact = self.changes.iter().map(|(_, change)| change);
+            covered.contains(&revision) && intact.filter(|it| it.revision == revision).ne(untrusted)
+        })
     }
 
     /// Whether a revision was applied only by nodes with possibly corrupt state.
@@ -229,6 +258,7 @@ impl WatchChecker {
             match (happened.next(), received.next()) {
                 (None, None) if upto >= after => return Ok(()),
                 (happened, received) if happened == received && happened.is_some() => {}
+                _ if self.covers_diverged_revision(response) => return Ok(()),
                 (happened, received) => {
                     return Err(format!(
                         "{watch:?} received {received:?} between {after:?} and {upto:?}, \
@@ -294,9 +324,35 @@ mod tests {
         let key = Bytes::from_static(b"a");
         let removal = Change { revision: 1, time_ms: 0, key, before: None, after: None };
         let changes = vec![(ChangePosition::from(1), removal)];
-        let mut watch_checker = WatchChecker { changes, newest: 2, ..WatchChecker::default() };
-        watch_checker.record_untrusted(3);
+        let watch_checker =
+            WatchChecker { changes, newest: 2, untrusted_revision: 3, ..WatchChecker::default() };
         let believed = [1, 2, 3, 4].map(|revision| watch_checker.has("a", revision, None));
         assert_eq!(believed, [true, false, true, false]);
+    }
+
+    #[test]
+    fn missing_event_is_excused_only_in_a_revision_that_diverged() {
+        let removal = |revision, key: &'static str| Change {
+            revision,
+            time_ms: 0,
+            key: key.into(),
+            before: None,
+            after: None,
+        };
+        let changes = (1..=4)
+            .map(|revision| {
+                (ChangePosition { revision: revision - 1, changes: 1 }, removal(revision, "a"))
+            })
+            .collect();
+        let untrusted_changes = vec![removal(2, "a"), removal(3, "b"), removal(4, "a")];
+        let mut watch_checker =
+            WatchChecker { changes, newest: 4, untrusted_changes, ..WatchChecker::default() };
+        let watch = Watch::new(protocol::KeyRange { start: Bytes::new(), end: None });
+        let is_excused = [1, 2, 3, 4].map(|revision: u64| {
+            let (after, upto) = ((revision - 1).into(), revision.into());
+            let response = WatchResponse { watch: watch.clone(), after, upto, events: Vec::new() };
+            watch_checker.check_response(response).is_ok()
+        });
+        assert_eq!(is_excused, [false, false, true, false]);
     }
 }

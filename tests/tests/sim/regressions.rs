@@ -197,6 +197,12 @@ const ALL: &[Regression] = &[
         story: "two voters dropped the same changes on full disks; the simulator cut off the \
                 third, and still expected a watch to get those changes",
     },
+    Regression {
+        seed: 1_799_138_769,
+        profile: "mixed",
+        story: "an injected bit flip in a key's lease decided a transaction on one node, and the \
+                checker expected that node's watchers to get the events of the intact nodes",
+    },
 ];
 
 #[test]
