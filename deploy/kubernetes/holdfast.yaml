@@ -143,7 +143,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: holdfast
-          image: holdfast:0.1.6
+          image: holdfast:0.2.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

@@ -115,7 +115,7 @@ pub use response::Stat as Figure;
 pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
-pub const PROTOCOL_VERSION: u16 = 10;
+pub const PROTOCOL_VERSION: u16 = 11;
 
 /// The oldest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;

@@ -86,7 +86,7 @@ from .errors import (
     WrongCluster,
 )
 
-__version__ = "0.1.6"
+__version__ = "0.2.0"
 """The version of this package. The build reads it from here."""
 
 Draft = OptimisticTxn

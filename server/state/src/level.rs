@@ -56,5 +56,8 @@ pub const HEALTH_LEVEL: u16 = 11;
 /// sequential put never lands before a record of its prefix.
 pub const LOG_LEVEL: u16 = 12;
 
+/// The feature level of release 0.2.0. All formats and rules that this release adds share it.
+pub const RELEASE_0_2_LEVEL: u16 = 13;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = LOG_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = RELEASE_0_2_LEVEL;
