@@ -15,13 +15,13 @@ use std::fmt;
 
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Property, Relation};
-use state::{ADMIN_ROLE, Grant, Record, Verbs, is_valid_name};
+use state::{ADMIN_ROLE, Grant, Record, Verb, Verbs, is_valid_name};
 use support::password::PasswordHash;
 
 use crate::catalog::{Catalog, encode_number};
 use crate::error::AccessError;
 use crate::names::{Namespace, ROOT};
-use crate::permission::{KeyPermission, admin_grant_key};
+use crate::permission::{KeyAccess, KeyPermission, admin_grant_key};
 
 /// The value of a user record whose password matches nothing, but can be changed.
 const LOCKED: &[u8] = b"!";
@@ -330,7 +330,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Removes a role's access to one key range, and returns the position of that permission.
-    /// Cluster-wide verbs that a native command granted in the same record remain.
+    /// Verbs that etcd lacks, and that a native command granted in the same record, remain.
     fn remove_permission(&mut self, role: &str, key: &[u8], range_end: &[u8]) -> Option<u64> {
         let mut position = None;
         for stored in self.catalog.grants_of(role) {
@@ -341,7 +341,8 @@ impl<'a> Edit<'a> {
             position.get_or_insert(stored.position);
             self.reads.insert(Bytes::copy_from_slice(stored.key));
             self.delete(stored.key);
-            let verbs = Verbs::of(stored.grant.verbs.iter().filter(|verb| !verb.is_scoped()));
+            let is_native = |verb: &Verb| !KeyAccess::ReadWrite.verbs().contains(verb);
+            let verbs = Verbs::of(stored.grant.verbs.iter().filter(is_native));
             if verbs != Verbs::default() {
                 let grant = Grant { verbs, ..stored.grant };
                 self.put(Record::Grant { role, grant }.to_key(), Bytes::new());

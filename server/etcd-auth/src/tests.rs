@@ -148,6 +148,7 @@ fn permission_covers_exactly_its_keys() {
     let permits = |verb, key| cluster.permits("u", &Permission::key(verb, key));
     assert!(permits(Verb::Read, b"a") && permits(Verb::Watch, b"a") && permits(Verb::Write, b"z"));
     assert!(!permits(Verb::Read, b"a\0") && !permits(Verb::Write, b"a"));
+    assert!(!permits(Verb::Manage, b"z"));
     assert!(!permits(Verb::Read, b"z") && !permits(Verb::Write, RESERVED_KEYS));
 }
 
@@ -218,13 +219,14 @@ fn last_administrator_is_not_removed() {
 }
 
 #[test]
-fn replacing_a_native_grant_keeps_its_cluster_wide_verbs() {
+fn replacing_a_native_grant_keeps_the_verbs_that_etcd_lacks() {
     let mut cluster = Cluster::default();
-    cluster.put_natively([Record::Role("r"), on_all_keys("r", [Verb::Write, Verb::Tail])]);
+    let native = on_all_keys("r", [Verb::Write, Verb::Tail, Verb::Manage]);
+    cluster.put_natively([Record::Role("r"), native]);
     let read = permission(KeyAccess::Read, "\0", "\0");
     cluster.apply_all([grant("r", read.clone())]);
     assert_eq!(cluster.catalog.permissions_of("r").unwrap(), [read]);
-    assert!(cluster.catalog.value(on_all_keys("r", [Verb::Tail])).is_some());
+    assert!(cluster.catalog.value(on_all_keys("r", [Verb::Tail, Verb::Manage])).is_some());
 }
 
 #[test]

@@ -61,7 +61,7 @@ impl<'a> Authorizer<'a> {
         }
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, command, .. } = *decoded;
-        let denial = command.first_denial(|permission| access_control.permits(user, permission));
+        let denial = command.first_denial_at(self.level, |it| access_control.permits(user, it));
         if let CommandRef::Lease(LeaseCommand::Revoke { id }) = command {
             return self.lease_denial(access_control, user, id);
         }
@@ -103,7 +103,8 @@ impl<'a> Authorizer<'a> {
             };
             is_protected && self.level >= LOG_LEVEL
         };
-        let (command, is_read) = (&decoded.command, |it: &Permission<'_>| it.verb != Verb::Write);
+        let command = &decoded.command;
+        let is_read = |it: &Permission<'_>| !matches!(it.verb, Verb::Write | Verb::Manage);
         command.first_denial(|it| is_read(it) || !is_tree(it.target) && !is_log(it.target))?;
         let tree = command.first_denial(|it| is_read(it) || !is_tree(it.target));
         Some(tree.map_or(Denial::Logs, |_| Denial::Tree))
@@ -116,7 +117,7 @@ impl<'a> Authorizer<'a> {
         let permits =
             |permission: &Permission<'_>| access_control.permits(decoded.user, permission);
         matches!(self.sender_denial(decoded), Some(Denial::Everything | Denial::Credential))
-            || decoded.command.first_denial(permits).is_some()
+            || decoded.command.first_denial_at(self.level, permits).is_some()
     }
 
     /// Checks that `user` may write every key that is attached to the lease with this ID. Returns

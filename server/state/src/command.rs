@@ -6,7 +6,7 @@ use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{
     APPEND_LEVEL, EXPIRY_BATCH_LEVEL, FEED_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL,
-    TREE_LEVEL,
+    RELEASE_0_2_LEVEL, TREE_LEVEL,
 };
 pub use crate::limits::{
     COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_TTL_MS_MAX,
@@ -476,6 +476,13 @@ impl<'a> CommandRef<'a> {
     /// Returns the minimum cluster feature level at which this command may be written to the log. A
     /// feature level is a format version that all members support.
     pub fn level(&self) -> u16 {
+        // A cluster that can still roll back must not store a verb that earlier releases lack.
+        if self.grants_manage() { RELEASE_0_2_LEVEL } else { self.format_level() }
+    }
+
+    /// Returns the minimum feature level at which an entry with this command is valid. Unlike
+    /// [`CommandRef::level`], it ignores the meaning of keys, which earlier leaders did not check.
+    pub(crate) fn format_level(&self) -> u16 {
         match self {
             CommandRef::LockAcquire { others, terms, .. }
                 if !others.is_empty() || *terms != LockTerms::PLAIN =>

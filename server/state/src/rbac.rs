@@ -81,6 +81,7 @@ pub struct UserPermissions {
     reads: RangeSet,
     writes: RangeSet,
     watches: RangeSet,
+    manages: RangeSet,
     reads_locks: RangeSet,
     writes_locks: RangeSet,
 }
@@ -291,6 +292,7 @@ impl UserPermissions {
                 grant(Verb::Read, &mut self.reads);
                 grant(Verb::Write, &mut self.writes);
                 grant(Verb::Watch, &mut self.watches);
+                grant(Verb::Manage, &mut self.manages);
             }
             ResourceKind::Locks => {
                 grant(Verb::Read, &mut self.reads_locks);
@@ -304,6 +306,7 @@ impl UserPermissions {
             &mut self.reads,
             &mut self.writes,
             &mut self.watches,
+            &mut self.manages,
             &mut self.reads_locks,
             &mut self.writes_locks,
         ];
@@ -317,6 +320,7 @@ impl UserPermissions {
             Verb::Read => self.reads.end_of(key),
             Verb::Write => self.writes.end_of(key),
             Verb::Watch => self.watches.end_of(key),
+            Verb::Manage => self.manages.end_of(key),
             Verb::Tail | Verb::Backup | Verb::Admin => None,
         }
     }
@@ -331,6 +335,7 @@ impl UserPermissions {
             Verb::Read => (&self.reads, &self.reads_locks),
             Verb::Write => (&self.writes, &self.writes_locks),
             Verb::Watch => (&self.watches, &RangeSet::NONE),
+            Verb::Manage => (&self.manages, &RangeSet::NONE),
             Verb::Tail => return self.tails,
             Verb::Backup => return self.reads_all,
             Verb::Admin => return false,
@@ -352,5 +357,7 @@ fn derive_user_id(name: &str, create_revision: u64) -> u64 {
     low_word(hash.finish()).max(ADMINISTRATOR + 1)
 }
 
+#[cfg(test)]
+mod manage_tests;
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ use crate::support::{Node, PASSWORD, Process, holdfast, login, run};
 mod admins;
 mod contexts;
 mod jwts;
+mod logs;
 mod ports;
 mod secrets;
 

@@ -22,6 +22,7 @@ Examples:
   holdfast can-i write --prefix app/
   holdfast can-i read --name city --user app --password-file app.password
   holdfast can-i write --locks --name job
+  holdfast can-i manage --name orders
   holdfast can-i admin";
 
 /// Check whether the current user has a permission
@@ -47,6 +48,13 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
             "the write permission on locks can be checked for only one lock at a time",
         )
         .hint("select the lock with --name"));
+    }
+    args.names.check_lock_verbs(&[args.verb.verb()])?;
+    if args.verb.verb() == Verb::Manage && !args.names.is_single_name() {
+        return Err(Failure::usage(
+            "the manage permission can be checked for only one log at a time",
+        )
+        .hint("select the log with --name"));
     }
     let range = KeyRange { start: start.into(), end: end.map(Into::into) };
     let is_allowed = block_on(async {
@@ -85,6 +93,14 @@ async fn probe_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(
             let otherwise = vec![Operation::Delete(range)];
             client.transaction([Operation::If { conditions, then, otherwise }]).await?;
             return Ok(());
+        }
+        // A trim before position 0 discards nothing. A log that is being restored refuses it, but
+        // only after the permission check.
+        VerbArg::Manage => {
+            return match client.log(range.start).trim(0).await {
+                Err(error) if error.code() == ErrorCode::ConditionFailed => Ok(()),
+                result => result,
+            };
         }
         VerbArg::Watch => Request::Watch(Watch { wait: false, ..Watch::new(range) }),
         VerbArg::Tail => Request::Readers { consistency },

@@ -5,13 +5,17 @@ use std::io::Write;
 use clap::ValueEnum;
 use client::Operation;
 use serde_json::{Value, json};
-use state::{ADMIN_ROLE, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs, prefix_end};
+use state::{
+    ADMIN_ROLE, Grant, RELEASE_0_2_LEVEL, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs,
+    prefix_end,
+};
 
 use super::admins::{LastAdminArgs, Removal};
 use super::{Records, check_name, confirm, not_found, permissions};
-use crate::connect::{ConnectArgs, block_on, non_empty_arg};
+use crate::connect::{Cluster, ConnectArgs, block_on, non_empty_arg};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
+use crate::status::survey;
 
 const LONG_ABOUT: &str = "\
 Manage roles and their permissions, for role-based access control (RBAC).
@@ -19,15 +23,16 @@ Manage roles and their permissions, for role-based access control (RBAC).
 A user has the permissions of all of its roles, and no others. A permission has one of these \
 verbs:
 
-  read     get, range, count, history and transaction conditions; inspect locks
-  write    put, del and all other changes to keys; acquire locks
+  read     get, range, count, history and transaction conditions; inspect locks; read logs
+  write    put, del and all other changes to keys; acquire locks; append to logs
+  manage   trim, retain and delete logs; with `write`, restore them
   watch    watch keys for changes
   tail     store a change feed cursor in the cluster; reading the changes also needs `watch`
   backup   read all data, including users and roles
   admin    all operations
 
-The verbs read, write and watch apply to the selected keys or locks. The other verbs apply to the \
-whole cluster.
+The verbs read, write, manage and watch apply to the selected names. A log has the permissions \
+of the key with its name. The other verbs apply to the whole cluster.
 
 The built-in role `admin` has all permissions and cannot be removed.";
 
@@ -36,6 +41,7 @@ Examples:
   holdfast role grant app read,write,watch --prefix app/
   holdfast role grant app read,write --locks --prefix app/
   holdfast role grant reports read --all                  read access to all keys
+  holdfast role grant janitor read,manage --name orders   trim or delete one log
   holdfast role grant nightly backup
   holdfast role revoke app watch --prefix app/
   holdfast role show app
@@ -110,6 +116,7 @@ pub(super) enum VerbArg {
     Tail,
     Backup,
     Admin,
+    Manage,
 }
 
 impl VerbArg {
@@ -121,6 +128,7 @@ impl VerbArg {
             VerbArg::Tail => Verb::Tail,
             VerbArg::Backup => Verb::Backup,
             VerbArg::Admin => Verb::Admin,
+            VerbArg::Manage => Verb::Manage,
         }
     }
 }
@@ -177,6 +185,14 @@ impl SelectionArgs {
             ));
         }
         Ok((Vec::new(), None))
+    }
+
+    /// Rejects the verbs that do not apply to locks, if locks are selected.
+    pub(super) fn check_lock_verbs(&self, verbs: &[Verb]) -> Result<(), Failure> {
+        let is_foreign = |verb: &&Verb| self.locks && matches!(verb, Verb::Watch | Verb::Manage);
+        let Some(verb) = verbs.iter().find(is_foreign) else { return Ok(()) };
+        Err(Failure::usage(format!("the {} permission does not apply to locks", verb.name()))
+            .hint("with --locks, use read or write"))
     }
 
     /// Validates the selection flags and converts them to a range.
@@ -247,17 +263,17 @@ fn grant(
     check_name("role", name)?;
     let verbs: Vec<Verb> = verbs.iter().map(|verb| verb.verb()).collect();
     let (start, end) = names.range_of(&verbs)?;
-    if names.locks && verbs.contains(&Verb::Watch) {
-        return Err(Failure::usage("the watch permission does not apply to locks")
-            .hint("with --locks, use read or write"));
-    }
+    names.check_lock_verbs(&verbs)?;
     let over = if names.locks { ResourceKind::Locks } else { ResourceKind::Keys };
     let verbs = Verbs::of(verbs);
     let grant = Grant { verbs, over, start: &start, end: end.as_deref() };
     let keys = [Record::Role(name).to_key(), Record::Grant { role: name, grant }.to_key()];
     block_on(async {
-        let client = connect.cluster()?.client;
-        client.transaction(keys.map(|key| Operation::put(key, ""))).await?;
+        let cluster = connect.cluster()?;
+        if verbs.has(Verb::Manage) {
+            check_members_know_manage(&cluster).await?;
+        }
+        cluster.client.transaction(keys.map(|key| Operation::put(key, ""))).await?;
         Ok(Exit::Done)
     })?;
     if [&names.one, &names.prefix].into_iter().flatten().any(|name| name.contains('*')) {
@@ -270,6 +286,20 @@ fn grant(
         .ok();
     }
     confirm(*output, &json!({ "role": name, "verbs": verb_names(verbs), "granted": true }))
+}
+
+/// Fails if a member runs a release without the verb `manage`. A leader of such a release would
+/// store the grant, whereas later releases check the feature level themselves.
+async fn check_members_know_manage(cluster: &Cluster) -> Result<(), Failure> {
+    for node in survey(&cluster.client, &cluster.endpoints).await {
+        let level_max = node.figures.get("feature_level_max");
+        if level_max.is_some_and(|level| *level < RELEASE_0_2_LEVEL.into()) {
+            let message = format!("the node at {} does not support the verb manage", node.address);
+            return Err(Failure::failed(message)
+                .hint("upgrade all members first; until then, `write` includes `manage`"));
+        }
+    }
+    Ok(())
 }
 
 /// Runs `holdfast role revoke`: removes the given operations (verbs) from the role's grants. A

@@ -122,7 +122,7 @@ impl<'a> EntryReader<'a> {
                 command,
                 CommandRef::Compact { .. } | CommandRef::JumpAhead { .. } | CommandRef::Expire
             );
-            user != 0 || command.level() > FIRST_LEVEL && !is_harmless
+            user != 0 || command.format_level() > FIRST_LEVEL && !is_harmless
         };
         let first = self.commands().position(is_it);
         first.map(length_u32)

@@ -280,7 +280,8 @@ impl State {
         // The commands of lower feature levels were checked above.
         let allowed = self.level.max(LEASE_LEVEL - 1);
         if allowed < SUPPORTED_LEVEL
-            && let Some(position) = commands.iter().position(|it| it.command.level() > allowed)
+            && let Some(position) =
+                commands.iter().position(|it| it.command.format_level() > allowed)
         {
             return Err(EntryError::TooEarly { position: length_u32(position) });
         }

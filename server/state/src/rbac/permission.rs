@@ -4,19 +4,22 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use protocol::{Condition, CursorKind, Lifetime};
+use protocol::{Condition, CursorKind, ImportChange, Lifetime};
 
+use super::record::Record;
 use crate::command::{CommandRef, LockNames};
+use crate::import::import_changes;
 use crate::lease::LeaseCommand;
+use crate::level::{RELEASE_0_2_LEVEL, SUPPORTED_LEVEL};
 use crate::log_format::{LOG_KEYS, Part};
 use crate::operation::{LogOpcode, LogOperation, Operation, Operations, joined, prefix_of};
 
-/// An action that a role can grant.
+/// An action that a role can grant. A stored grant has one bit per discriminant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verb {
     /// Read keys and inspect locks.
     Read,
-    /// Modify keys, and acquire and release locks.
+    /// Modify keys, append to logs, and acquire and release locks.
     Write,
     /// Watch keys for changes.
     Watch,
@@ -26,18 +29,20 @@ pub enum Verb {
     Backup,
     /// Perform any action.
     Admin,
+    /// Trim, limit, delete and restore logs.
+    Manage,
 }
 
 impl Verb {
-    /// Returns true for read, write and watch, the actions that apply to a range of keys or locks.
-    /// The other actions apply to the whole cluster.
+    /// Returns true for the actions that apply to a range of names. The other actions apply to the
+    /// whole cluster.
     pub fn is_scoped(self) -> bool {
-        matches!(self, Verb::Read | Verb::Write | Verb::Watch)
+        matches!(self, Verb::Read | Verb::Write | Verb::Watch | Verb::Manage)
     }
 
     /// All verbs, indexed by discriminant.
-    pub const ALL: [Verb; 6] =
-        [Verb::Read, Verb::Write, Verb::Watch, Verb::Tail, Verb::Backup, Verb::Admin];
+    pub const ALL: [Verb; 7] =
+        [Verb::Read, Verb::Write, Verb::Watch, Verb::Tail, Verb::Backup, Verb::Admin, Verb::Manage];
 
     /// Returns the verb's name in commands and messages.
     pub fn name(self) -> &'static str {
@@ -48,6 +53,7 @@ impl Verb {
             Verb::Tail => "tail",
             Verb::Backup => "backup",
             Verb::Admin => "admin",
+            Verb::Manage => "manage",
         }
     }
 }
@@ -119,14 +125,32 @@ impl<'a> Permission<'a> {
     pub fn lock(verb: Verb, name: &'a [u8]) -> Permission<'a> {
         Permission { verb, target: Target::Lock(name) }
     }
+
+    /// Returns the permission that a cluster at this feature level requires instead. Below
+    /// [`RELEASE_0_2_LEVEL`], `write` includes `manage`.
+    fn at_level(self, level: u16) -> Permission<'a> {
+        let is_included = self.verb == Verb::Manage && level < RELEASE_0_2_LEVEL;
+        if is_included { Permission { verb: Verb::Write, ..self } } else { self }
+    }
 }
 
 impl<'a> CommandRef<'a> {
     /// Tests each permission that the command requires with `permits`. Returns the denial for the
     /// first one that fails.
     pub fn first_denial(&self, permits: impl Fn(&Permission<'_>) -> bool) -> Option<Denial> {
-        let denial =
-            |permission: Permission<'_>| (!permits(&permission)).then(|| Denial::of(&permission));
+        self.first_denial_at(SUPPORTED_LEVEL, permits)
+    }
+
+    /// Like [`CommandRef::first_denial`], under the rules of the feature level `level`.
+    pub fn first_denial_at(
+        &self,
+        level: u16,
+        permits: impl Fn(&Permission<'_>) -> bool,
+    ) -> Option<Denial> {
+        let denial = |permission: Permission<'_>| {
+            let permission = permission.at_level(level);
+            (!permits(&permission)).then(|| Denial::of(&permission))
+        };
         match *self {
             CommandRef::Put { key, .. } | CommandRef::Delete { key } => {
                 denial(Permission::key(Verb::Write, key))
@@ -176,6 +200,25 @@ impl<'a> CommandRef<'a> {
             | CommandRef::SessionExpire { .. }
             | CommandRef::LockCancel { .. } => denial(Permission::ADMIN),
         }
+    }
+
+    /// Returns whether the command may store a grant with [`Verb::Manage`].
+    pub(crate) fn grants_manage(&self) -> bool {
+        let is_grant = |key: &[u8]| {
+            matches!(Record::of(key), Some(Record::Grant { grant, .. })
+                if grant.verbs.has(Verb::Manage))
+        };
+        if let CommandRef::Transaction { operations } = *self {
+            return Operations::new(operations, 0).walk().any(
+                |placed| matches!(placed.operation, Operation::Put { key, .. } if is_grant(key)),
+            );
+        }
+        if let CommandRef::Import { changes, .. } = *self {
+            return import_changes(changes)
+                .any(|it| matches!(it.change, ImportChange::Put { key, .. } if is_grant(key)));
+        }
+        matches!(*self, CommandRef::Put { key, .. }
+            | CommandRef::CompareAndSet { key, value: Some(_), .. } if is_grant(key))
     }
 
     /// Iterates over the sessions to which the command attaches ephemeral keys.
@@ -243,6 +286,9 @@ impl fmt::Display for Denial {
             Denial::Keys(Verb::Tail) => "save a change feed position",
             Denial::Keys(Verb::Backup) => "create a backup",
             Denial::Keys(Verb::Admin) => "perform administrative operations",
+            Denial::Keys(Verb::Manage) => {
+                "trim, retain, delete or restore this log without the `manage` permission"
+            }
             Denial::Lock(Verb::Read) => "inspect this lock",
             Denial::Lock(_) => "acquire this lock",
             Denial::Session => "use another user's session",
@@ -301,12 +347,23 @@ fn of_log_operation(
     denial: impl Fn(Permission<'_>) -> Option<Denial>,
 ) -> Option<Denial> {
     let (log, part) = operation.target();
-    let writes = || denial(Permission::key(Verb::Write, log.0));
-    if let Part::Cursor(CursorKind::Consumer, name) = part
-        && operation.opcode != LogOpcode::RestoreCursor
-    {
-        let own = || denial(Permission::key(Verb::Write, &[log.0, b"/consumers/", name].concat()));
-        return denial(Permission::key(Verb::Read, log.0)).or_else(|| writes().and_then(|_| own()));
+    let on_log = |verb| denial(Permission::key(verb, log.0));
+    match operation.opcode {
+        LogOpcode::Append => on_log(Verb::Write),
+        LogOpcode::Open | LogOpcode::Advance | LogOpcode::Move | LogOpcode::Forget => {
+            let Part::Cursor(CursorKind::Consumer, name) = part else { return on_log(Verb::Write) };
+            let own =
+                || denial(Permission::key(Verb::Write, &[log.0, b"/consumers/", name].concat()));
+            on_log(Verb::Read).or_else(|| on_log(Verb::Write).and_then(|_| own()))
+        }
+        LogOpcode::Trim | LogOpcode::Retain | LogOpcode::Expire | LogOpcode::Delete => {
+            on_log(Verb::Manage)
+        }
+        // A restore replaces a log, and also writes its messages and producers.
+        LogOpcode::BeginRestore
+        | LogOpcode::RestoreBatch
+        | LogOpcode::RestoreCursor
+        | LogOpcode::FinishRestore => on_log(Verb::Manage).or_else(|| on_log(Verb::Write)),
+        LogOpcode::Merge => denial(Permission::ADMIN),
     }
-    if operation.opcode == LogOpcode::Merge { denial(Permission::ADMIN) } else { writes() }
 }
