@@ -52,6 +52,9 @@ pub struct Authorizer {
     /// grant yet.
     is_leader: bool,
     trust: Trust,
+    /// The feature level when the permissions were loaded. An outdated level is lower, and admits
+    /// only commands that the state machine checks again.
+    level: u16,
 }
 
 /// How far this node's state can be relied on for one client.
@@ -87,6 +90,7 @@ impl Authorizer {
             user: 0,
             is_leader: true,
             trust: Trust::Full,
+            level: state::SUPPORTED_LEVEL,
         }
     }
 
@@ -142,6 +146,7 @@ impl Authorizer {
 
     /// Reloads the permissions from a state that the caller has already locked.
     pub(crate) fn refresh_from(&mut self, state: &State) {
+        self.level = state.level();
         let newest = state.access_control();
         if !Arc::ptr_eq(newest, &self.access_control) {
             self.access_control = Arc::clone(newest);
@@ -293,7 +298,7 @@ impl Authorizer {
 
     #[inline]
     fn check_permissions(&self, command: &CommandRef<'_>) -> Result<(), Error> {
-        let denial = command.first_denial(|permission| self.permits(permission));
+        let denial = command.first_denial_at(self.level, |permission| self.permits(permission));
         denial.map_or(Ok(()), |denial| Err(self.deny(denial)))
     }
 
