@@ -100,7 +100,7 @@ pub use response::{ConsumerOffset, KeyChange, LockHolder, Response, Stat, encode
 pub use scan::{Filter, Order, Scan};
 pub use status::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 pub use stream::{StreamRequest, StreamResponse};
-pub use transaction::{Condition, Operation, OperationResult, Property, Relation, Tally};
+pub use transaction::{Condition, Operation, OperationResult, Property, Relation, Subject, Tally};
 pub use watch::{ChangePosition, Event, EventBatch, EventKind, Watch};
 
 /// The former name of [`Expiry`], kept for compatibility.

@@ -132,6 +132,17 @@ pub enum Condition<B = Bytes> {
     },
 }
 
+/// What a [`Condition`] examines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Subject<B> {
+    /// One key.
+    Key(B),
+    /// The keys from an inclusive start to an optional exclusive end.
+    Range(B, Option<B>),
+    /// The lock with this name.
+    Lock(B),
+}
+
 /// A comparison operator. The stored value is the left operand.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Relation {
@@ -331,6 +342,19 @@ impl Condition {
         let relation = Relation::read(reader)?;
         let KeyRange { start, end } = KeyRange::read(reader)?;
         Ok(Condition::Number { start, end, property, relation, number: reader.u64("number")? })
+    }
+}
+
+impl<B> Condition<B> {
+    /// Returns what the condition examines.
+    pub fn subject(self) -> Subject<B> {
+        match self {
+            Condition::Value { key, .. } => Subject::Key(key),
+            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
+                Subject::Range(start, end)
+            }
+            Condition::Holds { lock, .. } => Subject::Lock(lock),
+        }
     }
 }
 

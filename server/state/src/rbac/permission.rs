@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use protocol::{Condition, CursorKind, ImportChange, Lifetime};
+use protocol::{CursorKind, ImportChange, Lifetime, Subject};
 
 use super::record::Record;
 use crate::command::{CommandRef, LockNames};
@@ -315,13 +315,13 @@ fn of_operation(
         // An `if` needs no permission itself. The caller visits its conditions and branches
         // separately.
         Operation::If { .. } => None,
-        Operation::Condition(condition) | Operation::Require { condition, .. } => match condition {
-            Condition::Value { key, .. } => denial(Permission::key(Verb::Read, key)),
-            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
-                denial(Permission::keys(Verb::Read, start, end))
-            }
-            Condition::Holds { lock, .. } => denial(Permission::lock(Verb::Read, lock)),
-        },
+        Operation::Condition(condition) | Operation::Require { condition, .. } => {
+            denial(match condition.subject() {
+                Subject::Key(key) => Permission::key(Verb::Read, key),
+                Subject::Range(start, end) => Permission::keys(Verb::Read, start, end),
+                Subject::Lock(lock) => Permission::lock(Verb::Read, lock),
+            })
+        }
         Operation::LeaseCondition { start, end, .. } | Operation::CheckRead { start, end, .. } => {
             denial(Permission::keys(Verb::Read, start, end))
         }
