@@ -58,8 +58,9 @@ impl Client {
     /// Runs an atomic transaction: either all operations are applied or none.
     ///
     /// The conditions of an [`Operation::If`] are evaluated against the state before the
-    /// transaction. An [`Operation::Require`] sees the effects of the operations before it; if it
-    /// fails, the transaction is aborted with [`ErrorCode::ConditionFailed`].
+    /// transaction, so an `If` on a key that an earlier operation may write is refused with
+    /// [`ErrorCode::BadRequest`]. An [`Operation::Require`] sees the effects of the operations
+    /// before it; if it fails, the transaction is aborted with [`ErrorCode::ConditionFailed`].
     ///
     /// A transaction has at most 30,000 operations and 64 `If` operations, and its total size must
     /// not exceed the value size limit (1 MiB by default). It fails with

@@ -16,6 +16,8 @@ use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::validate::{check_key, check_length, check_range, check_read_range, require};
 
+mod written;
+
 /// The fixed overhead of one operation, in bytes. It counts towards the transaction size limit, in
 /// addition to the operation's keys and values.
 pub(crate) const OPERATION_BYTES: usize = 48;
@@ -26,7 +28,8 @@ const TOO_DEEP: DecodeError = DecodeError::TooDeep { max: TRANSACTION_BRANCHES_M
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Operation {
     /// Runs one of two branches. The conditions are evaluated against the state before the
-    /// transaction.
+    /// transaction, so they must not name a key that an earlier operation may write. Such a
+    /// transaction fails with [`ErrorCode::BadRequest`].
     If {
         /// The conditions, all of which must be true to select `then`.
         conditions: Vec<Condition>,
@@ -86,7 +89,8 @@ pub enum Operation {
 /// A condition in a transaction. `B` is the type of its byte strings, owned or borrowed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Condition<B = Bytes> {
-    /// True if the key exists and its value satisfies the comparison.
+    /// True if the key exists and its value satisfies the comparison. Values compare as byte
+    /// strings, so `"9"` is greater than `"10"`; [`Condition::Counter`] compares numbers.
     Value {
         /// The key whose value is compared.
         key: B,
@@ -129,6 +133,17 @@ pub enum Condition<B = Bytes> {
         lock: B,
         /// The fencing token under which the lock must be held.
         token: u64,
+    },
+    /// True if the key's value, as a decimal integer, satisfies the comparison. As for
+    /// [`Operation::Add`], a missing key counts as 0, and any other value aborts the transaction
+    /// with [`ErrorCode::NotACounter`].
+    Counter {
+        /// The key of the counter.
+        key: B,
+        /// The comparison operator.
+        relation: Relation,
+        /// The number to compare with.
+        number: i64,
     },
 }
 
@@ -211,6 +226,11 @@ impl Condition {
         Condition::Value { key: key.into(), relation: Relation::Equal, value: value.into() }
     }
 
+    /// Compares a counter with `number`. A missing key counts as 0.
+    pub fn counter(key: impl Into<Bytes>, relation: Relation, number: i64) -> Condition {
+        Condition::Counter { key: key.into(), relation, number }
+    }
+
     /// Requires that the range is not empty and that every value in it satisfies the comparison.
     pub fn every_value(range: KeyRange, relation: Relation, value: impl Into<Bytes>) -> Condition {
         let KeyRange { start, end } = range;
@@ -267,12 +287,15 @@ impl Condition {
                 number: *number,
             },
             Condition::Holds { lock, token } => Condition::Holds { lock, token: *token },
+            Condition::Counter { key, relation, number } => {
+                Condition::Counter { key, relation: *relation, number: *number }
+            }
         }
     }
 
     fn validate(&self, limits: &Limits) -> Result<(), Error> {
         match self {
-            Condition::Value { key, .. } => check_key(key, limits),
+            Condition::Value { key, .. } | Condition::Counter { key, .. } => check_key(key, limits),
             Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
                 let range = KeyRange { start: start.clone(), end: end.clone() };
                 check_read_range(&range, limits)
@@ -312,6 +335,12 @@ impl Condition {
                 put_optional(out, end.as_ref(), |out, end| put_bytes(out, end));
                 put_bytes(out, value);
             }
+            Condition::Counter { key, relation, number } => {
+                out.put_u8(6);
+                relation.encode_body(out);
+                put_bytes(out, key);
+                out.put_i64_le(*number);
+            }
         }
     }
 
@@ -335,6 +364,10 @@ impl Condition {
                 let (relation, range) = (Relation::read(reader)?, KeyRange::read(reader)?);
                 return Ok(Condition::every_value(range, relation, reader.bytes("value")?));
             }
+            6 => {
+                let (relation, key) = (Relation::read(reader)?, reader.bytes("key")?);
+                return Ok(Condition::counter(key, relation, reader.u64("number")?.cast_signed()));
+            }
             value => {
                 return Err(DecodeError::BadField { field: "condition", value: value.into() });
             }
@@ -349,7 +382,7 @@ impl<B> Condition<B> {
     /// Returns what the condition examines.
     pub fn subject(self) -> Subject<B> {
         match self {
-            Condition::Value { key, .. } => Subject::Key(key),
+            Condition::Value { key, .. } | Condition::Counter { key, .. } => Subject::Key(key),
             Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
                 Subject::Range(start, end)
             }
@@ -480,6 +513,25 @@ impl Operation {
         }
     }
 
+    /// Returns the protocol version that the operation needs, including its nested operations.
+    pub fn since(&self) -> u16 {
+        let of_condition =
+            |it: &Condition| if matches!(it, Condition::Counter { .. }) { 11 } else { 3 };
+        match self {
+            Operation::If { conditions, then, otherwise } => {
+                let nested = then.iter().chain(otherwise).map(Operation::since);
+                conditions.iter().map(of_condition).chain(nested).fold(3, u16::max)
+            }
+            Operation::Require(condition) => of_condition(condition),
+            Operation::Put { .. }
+            | Operation::Delete(_)
+            | Operation::Add { .. }
+            | Operation::PutSequential { .. }
+            | Operation::Advance { .. }
+            | Operation::Read(_) => 3,
+        }
+    }
+
     pub(crate) fn validate(&self, limits: &Limits) -> Result<(), Error> {
         match self {
             Operation::If { conditions, then, otherwise } => {
@@ -604,7 +656,8 @@ impl Operation {
 pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), Error> {
     operations.iter().try_for_each(|operation| operation.validate(limits))?;
     let bytes = check_counts(operations)? - put_condition_bytes(operations);
-    check_length("a transaction", bytes, limits.value_bytes_max)
+    check_length("a transaction", bytes, limits.value_bytes_max)?;
+    written::check_conditions(operations)
 }
 
 /// Checks the numbers of a transaction's operations against the limits, and returns its size.
@@ -710,6 +763,7 @@ impl Tally {
                 start.len() + end.as_ref().map_or(0, Bytes::len)
             }
             Condition::Holds { lock, .. } => lock.len(),
+            Condition::Counter { key, .. } => key.len(),
         };
     }
 }

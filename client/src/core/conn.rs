@@ -2,8 +2,8 @@
 
 use bytes::BytesMut;
 use protocol::{
-    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, LogRequest, PROTOCOL_VERSION_MIN,
-    StreamRequest,
+    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, LogRequest, Operation,
+    PROTOCOL_VERSION_MIN, StreamRequest,
 };
 
 use super::class::{Class, Lane};
@@ -446,6 +446,7 @@ impl Conn {
             (None, Some(_)) => Append::SINCE,
             (None, None) => call.request.since(),
         };
+        let since = call.operations().iter().map(Operation::since).fold(since, u16::max);
         if speaks < since {
             let message = format!(
                 "node {} speaks protocol version {speaks}, and this request needs version {since}; \

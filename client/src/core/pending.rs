@@ -65,6 +65,14 @@ impl Pending {
         }
     }
 
+    /// Returns the call's operations on keys, if it is a transaction, an append or a write of logs.
+    pub(super) fn operations(&self) -> &[Operation] {
+        if let Some(write) = self.log_write() {
+            return &write.operations;
+        }
+        if let Request::Transaction { operations, .. } = &self.request { operations } else { &[] }
+    }
+
     /// Returns whether the response may contain keys and values.
     pub(super) fn is_read(&self) -> bool {
         let may_read = |it: &Operation| matches!(it, Operation::Read(_) | Operation::If { .. });

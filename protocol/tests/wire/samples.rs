@@ -259,7 +259,15 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("compare_and_delete_revision", compare(Expect::Revision(9), None)),
         ("transaction", Request::Transaction { origin: ORIGIN, operations: operations() }),
         ("transaction_on_values", Request::Transaction { origin: ORIGIN, operations: on_values() }),
+        (
+            "transaction_on_counter",
+            Request::Transaction { origin: ORIGIN, operations: on_counter() },
+        ),
     ]
+}
+
+fn on_counter() -> Vec<Operation> {
+    vec![Operation::Require(Condition::counter("stock", Relation::Greater, -1))]
 }
 
 fn on_values() -> Vec<Operation> {
@@ -267,8 +275,8 @@ fn on_values() -> Vec<Operation> {
     vec![Operation::Require(all_done)]
 }
 
-/// Returns sample operations for a transaction. Together with the range-value condition from
-/// `on_values`, they cover every type of operation and condition.
+/// Returns sample operations for a transaction. Together with `on_values` and `on_counter`,
+/// they cover every type of operation and condition.
 fn operations() -> Vec<Operation> {
     let jobs = || KeyRange::prefix("jobs/");
     let every = |property, relation, number| Condition::every(jobs(), property, relation, number);

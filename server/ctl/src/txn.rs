@@ -37,8 +37,8 @@ leave a block empty.
 
 The JSON format supports more operations. A JSON transaction is a list of operations that run in \
 order, and each sees the writes of the earlier ones. An `if` is evaluated against the state \
-before the transaction. A `require` is evaluated at its position in the list, and aborts the \
-whole transaction if it is false.
+before the transaction, so it cannot test a key that an earlier operation writes. A `require` \
+is evaluated at its position in the list, and aborts the whole transaction if it is false.
 
   [{\"require\": {\"lock\": \"printer\", \"token\": 7}},
    {\"if\": [{\"key\": \"job\", \"version\": {\">\": 0}}],
@@ -53,6 +53,10 @@ for equality unless you write {\"<\": …}, {\">\": …} or {\"!=\": …}. A `ge
 minimum and maximum revision, for example with `mod_revision_min`. A `put` can set a TTL \
 (`\"ttl_ms\": 60000`) or attach the key to a `session`. Write binary data as hex in a field whose \
 name ends in `_hex`, as in the output of `-o json`.
+
+A `value` compares as a byte string, so \"9\" is greater than \"10\". To compare one key as an \
+integer, as `add` reads it, write {\"key\": \"stock\", \"counter\": {\">\": 10}}, or \
+counter(\"stock\") > \"10\" in the first format.
 
 An `append` adds a record to a prefix, as `holdfast append` does: \
 {\"append\": {\"prefix\": \"orders/\", \"value\": \"paid\"}}. A transaction with an `append` \

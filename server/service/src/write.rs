@@ -293,7 +293,7 @@ pub(crate) fn plan_append(
     let command = CommandRef::Transaction { operations: &encoded };
     plan_write(origin, room, &command, &mut CommandWriter { authorizer, bytes })?;
     let operations = Some(operations.into());
-    Ok(Plan::Write { room, wait: None, level: state::APPEND_LEVEL, operations })
+    Ok(Plan::Write { room, wait: None, level: command.level(), operations })
 }
 
 fn plan_acquire(

@@ -86,6 +86,11 @@ impl Comparison<'_> {
     }
 }
 
+/// Returns the value of a counter, which is 0 for an absent key, or `None` if it is no integer.
+pub(crate) fn counter(keys: &Keys, key: &[u8]) -> Option<i64> {
+    keys.item(key).map_or(Some(0), |item| item.to_ref().number())
+}
+
 /// Selects whether to load values for conditions that compare a whole key range. Such a condition
 /// takes only a few bytes, but can refer to a thousand values.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,7 +161,10 @@ pub(crate) fn add_values_to_load<'a, C: Iterator<Item = ConditionRef<'a>>>(
                 keys.range(start, end)
                     .for_each(|(key, item)| add(&key.bytes(), item, relation, value));
             }
-            Condition::Values { .. } | Condition::Number { .. } | Condition::Holds { .. } => {}
+            Condition::Values { .. }
+            | Condition::Number { .. }
+            | Condition::Holds { .. }
+            | Condition::Counter { .. } => {}
         }
     }
 }

@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use crate::item::INLINE_BYTES_MAX;
-use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL};
+use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL, RELEASE_0_2_LEVEL};
 use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use engine::bytes_reader::{Cursor, length_u32};
 
@@ -55,6 +55,7 @@ const TARGET_CREATE_REVISION: u8 = 2;
 const TARGET_MOD_REVISION: u8 = 3;
 const TARGET_LOCK: u8 = 4;
 const TARGET_VALUES: u8 = 5;
+const TARGET_COUNTER: u8 = 6;
 const TARGET_MASK: u8 = 0x0F;
 const RELATION_SHIFT: u32 = 4;
 const RELATION_MASK: u8 = 0x30;
@@ -245,7 +246,10 @@ impl<'a> Operations<'a> {
     /// Returns the minimum feature level at which the operations may be written to the log.
     pub(crate) fn level(self) -> u16 {
         let (mut branches, mut kind_max) = (0, 0);
-        for (Header { kind, .. }, _) in self.headers() {
+        for (header @ Header { kind, .. }, _) in self.headers() {
+            if header.is_of_release_0_2() {
+                return RELEASE_0_2_LEVEL;
+            }
             (branches, kind_max) = (branches + u32::from(kind == IF), kind.max(kind_max));
         }
         match kind_max {
@@ -441,6 +445,7 @@ impl Operation<'_> {
                         is_bound(start) && end.is_none_or(is_bound)
                     }
                     Condition::Holds { lock, .. } => is_key(lock),
+                    Condition::Counter { key, .. } => is_key(key),
                 }
             }
             Operation::Put { key, value, .. } => is_key(key) && value.len() <= VALUE_BYTES_MAX,
@@ -600,6 +605,9 @@ impl<'a> Parts<'a> {
                 parts(target | relation_bits(relation) | open, start, end, number)
             }
             Condition::Holds { lock, token } => parts(TARGET_LOCK, lock, &[], token),
+            Condition::Counter { key, relation, number } => {
+                parts(TARGET_COUNTER | relation_bits(relation), key, &[], number.cast_unsigned())
+            }
         }
     }
 
@@ -756,10 +764,19 @@ impl Header {
             TARGET_CREATE_REVISION => Property::CreateRevision,
             TARGET_MOD_REVISION => Property::ModRevision,
             TARGET_LOCK => return Some(Condition::Holds { lock: key, token: self.first() }),
+            TARGET_COUNTER => {
+                let number = self.first().cast_signed();
+                return Some(Condition::Counter { key, relation, number });
+            }
             _ => return None,
         };
         let (end, number) = (self.end(value), self.first());
         Some(Condition::Number { start: key, end, property, relation, number })
+    }
+
+    /// Returns whether the operation needs [`RELEASE_0_2_LEVEL`], which its kind does not show.
+    fn is_of_release_0_2(self) -> bool {
+        matches!(self.kind, CONDITION | REQUIRE) && self.variant & TARGET_MASK == TARGET_COUNTER
     }
 
     fn relation(self) -> Relation {

@@ -277,11 +277,13 @@ pub enum AbortReason {
     FuturePosition = 22,
     /// The log was deleted or restored after its producer without a name was opened.
     LogReplaced = 23,
+    /// An `if` compares a key as a counter, and its value is not an integer.
+    BranchOnNonNumber = 24,
 }
 
 impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [AbortReason; 24] = [
+    const ALL: [AbortReason; 25] = [
         AbortReason::ConditionFailed,
         AbortReason::NotHolder,
         AbortReason::NotANumber,
@@ -306,6 +308,7 @@ impl AbortReason {
         AbortReason::BadPosition,
         AbortReason::FuturePosition,
         AbortReason::LogReplaced,
+        AbortReason::BranchOnNonNumber,
     ];
 
     /// Returns whether the client should send the same request again. A session does not cache such

@@ -20,7 +20,7 @@ use mutant::Mutant;
 
 use crate::budget::{ApplyBudget, DEFERRED_DELETE_COST, Progress};
 use crate::command::ExpectRef;
-use crate::compare::{Comparison, Operand, Verdict, count_in_ranges};
+use crate::compare::{Comparison, Operand, Verdict, count_in_ranges, counter};
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
 use crate::level::LOG_LEVEL;
@@ -80,6 +80,9 @@ pub(crate) struct Failed {
 struct Branches {
     words: SmallVec<[u64; 1]>,
     len: u32,
+    /// The `if` operations that compare a non-integer as a counter. They abort the transaction only
+    /// if it reaches them.
+    undecided: Vec<u32>,
 }
 
 /// The number of keys that the transaction's limited deletes and range conditions have visited.
@@ -193,7 +196,10 @@ impl Transaction<'_> {
     fn decide(self, store: &Store, plan: &mut TransactionPlan) -> Result<(), AbortReason> {
         for operation in self.operations.branches_and_unlimited_deletes() {
             if let Operation::If { conditions, .. } = operation {
-                plan.branches.push(self.all_hold(conditions, store, &mut plan.visited)?);
+                match self.all_hold(conditions, store, &mut plan.visited) {
+                    Err(AbortReason::NotANumber) => plan.branches.push_undecided(),
+                    decided => plan.branches.push(decided?),
+                }
             } else if let Operation::DeleteUnlimited { start, end } = operation {
                 plan.unlimited_keys += store.keys.count(start, end);
             } else if let Operation::Log(operation) = operation {
@@ -264,6 +270,10 @@ impl Transaction<'_> {
                 self.holds_in_range(comparison, start, end, keys, visited)
             }
             Condition::Holds { lock, token } => Ok(self.locks.is_held(lock, token)),
+            Condition::Counter { key, relation, number } => {
+                let stored = counter(keys, key).ok_or(AbortReason::NotANumber)?;
+                Ok(relation.holds(&stored, &number))
+            }
         }
     }
 
@@ -328,6 +338,11 @@ impl Branches {
         self.len += 1;
     }
 
+    fn push_undecided(&mut self) {
+        self.undecided.push(self.len);
+        self.push(false);
+    }
+
     fn is_taken(&self, branch: u32) -> bool {
         self.words[(branch / u64::BITS) as usize] >> (branch % u64::BITS) & 1 == 1
     }
@@ -342,6 +357,9 @@ impl Branches {
     ) -> Result<Progress, Failed> {
         for placed in operations.iter() {
             let progress = if let Operation::If { then, otherwise, .. } = placed.operation {
+                if self.undecided.binary_search(next).is_ok() {
+                    return Err(Failed { number: 0, why: AbortReason::BranchOnNonNumber });
+                }
                 let is_taken = self.is_taken(*next);
                 *next += 1;
                 if is_taken {
@@ -588,8 +606,7 @@ impl Execution<'_, '_> {
     /// Returns the integer value of a key, or 0 if the key is absent. `number` identifies the
     /// operation in an error.
     fn number(&self, key: &[u8], number: u32) -> Result<i64, Failed> {
-        let Some(item) = self.edit.keys().item(key) else { return Ok(0) };
-        item.to_ref().number().ok_or(Failed { number, why: AbortReason::NotANumber })
+        counter(self.edit.keys(), key).ok_or(Failed { number, why: AbortReason::NotANumber })
     }
 
     fn set_number(&mut self, placed: &LocatedOperation<'_>, key: &[u8], number: i64) {

@@ -38,7 +38,7 @@ fn json_transaction_returns_json_results() {
         { "require": { "key": "city", "mod_revision": 2 } },
         { "put": { "key": "raw", "value_hex": "00ff" } },
         { "add": { "key": "count", "amount": 7 } },
-        { "if": [{ "key": "raw", "version": 0 }],
+        { "if": [{ "key": "town", "version": 0 }],
           "then": [{ "get": { "all": true, "order": "descending", "limit": 2 } }] },
         { "del": { "key": "city" } },
     ]);
@@ -53,6 +53,39 @@ fn json_transaction_returns_json_results() {
     let rejected = txn(&node, &[], input.as_bytes());
     rejected.expect(4, &["error: ", "operation 0", "condition_failed"]);
     assert_eq!(node.run(&["get", "count"]).text(), "7\n", "the transaction changed nothing");
+}
+
+/// Regression: conditions compared only byte strings, so a stock of 9 was greater than 10.
+#[test]
+fn counter_condition_compares_numbers_in_both_formats() {
+    let node = start();
+    node.put("stock", "9");
+    let take = |key: &str, amount: i64| {
+        let require = json!({ "key": key, "counter": { ">": amount - 1 } });
+        let input = json!([{ "require": require }, { "add": { "key": key, "amount": -amount } }]);
+        txn(&node, &[], input.to_string().as_bytes())
+    };
+    take("stock", 11).expect(4, &["condition_failed"]);
+    assert_eq!(take("stock", 9).expect(0, &[]).text(), "0\n");
+    take("city", 1).expect(1, &["not_a_counter"]);
+    txn(&node, &[], br#"counter("stock") > "-1""#).expect(0, &[]);
+    txn(&node, &[], br#"counter("absent") != 0"#).expect(4, &[]);
+    txn(&node, &[], br#"counter("city") = 0"#).expect(1, &["not_a_counter"]);
+    txn(&node, &[], br#"counter("stock") = 1.5"#).expect(2, &["integer"]);
+    txn(&node, &[], br#"{"require": {"prefix": "s", "counter": 0}}"#).expect(2, &["one key"]);
+}
+
+/// Regression: an `if` after an `add` tested the counter's old value.
+#[test]
+fn if_on_a_key_that_the_transaction_has_written_is_refused() {
+    let node = start();
+    node.put("stock", "1");
+    let input = json!([
+        { "add": { "key": "stock", "amount": -1 } },
+        { "if": [{ "key": "stock", "value": "0" }], "then": [{ "del": { "key": "city" } }] },
+    ]);
+    txn(&node, &[], input.to_string().as_bytes()).expect(1, &["`stock`", "old values"]);
+    assert_eq!(node.text(&["get", "stock"]), "1\n");
 }
 
 /// Regression: `txn` had no `append`, and its sequential put landed behind the last record.

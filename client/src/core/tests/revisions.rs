@@ -59,3 +59,16 @@ fn unanswered_compaction_is_retried_and_unknown() {
     world.advance(5_000 * MS);
     assert_eq!(world.certainty(ticket), Certainty::Unknown);
 }
+
+#[test]
+fn counter_condition_is_not_sent_to_a_node_of_version_10() {
+    use protocol::{Condition, Operation, Origin, Relation};
+
+    let mut world = World::new(&["a:1"]);
+    world.version = 10;
+    let then = vec![Operation::Require(Condition::counter("stock", Relation::Greater, 0))];
+    let operations = vec![Operation::If { conditions: Vec::new(), then, otherwise: Vec::new() }];
+    let ticket = world.call(Request::Transaction { origin: Origin::NONE, operations }, 5_000 * MS);
+    world.welcome("a:1", 1, None);
+    assert_eq!(world.result(ticket).unwrap_err().code(), ErrorCode::UnsupportedVersion);
+}

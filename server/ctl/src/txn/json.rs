@@ -181,11 +181,19 @@ fn compare(fields: &mut Fields<'_>, range: KeyRange) -> Result<Condition> {
             return Ok(Condition::every(range, property, relation, number.number()?));
         }
     }
+    let is_one_key = range == KeyRange::key(range.start.clone());
+    if let Some(input) = fields.take("counter") {
+        if !is_one_key {
+            return Err(input.expected("no `counter` on a range; select one key with `key`"));
+        }
+        let (relation, number) = relation(&input)?;
+        return Ok(Condition::counter(range.start, relation, number.number()?));
+    }
     let (input, encoding) =
         fields.take_bytes("value").ok_or_else(|| fields.missing_field_error())?;
     let (relation, value) = relation(&input)?;
     let value = value.bytes(encoding)?;
-    Ok(if range == KeyRange::key(range.start.clone()) {
+    Ok(if is_one_key {
         Condition::Value { key: range.start, relation, value }
     } else {
         Condition::every_value(range, relation, value)

@@ -15,8 +15,7 @@ use super::line::{Line, SyntaxError, Word};
 const BLOCKS: [&str; 3] =
     ["compares:", "success requests (get, put, del):", "failure requests (get, put, del):"];
 
-const COMPARES: &str =
-    "value, version, create or mod, as in mod(\"key\") > \"0\" (an empty line ends the compares)";
+const COMPARES: &str = "value, version, create, mod or counter, as in mod(\"key\") > \"0\" (an empty line ends the compares)";
 const REQUESTS: &str = "put, get or del";
 
 /// A parser that reads a transaction script line by line.
@@ -82,14 +81,22 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
     }
 }
 
+/// What a comparison examines. etcdctl has no `counter`.
+enum Target {
+    Value,
+    Counter,
+    Property(Property),
+}
+
 /// Parses one line of the comparison block, such as `mod("key") > "0"`.
 fn compare(line: &mut Line<'_>) -> Result<Condition, SyntaxError> {
     let unknown = line.expected(COMPARES);
-    let property = match line.take_while(|letter| letter.is_ascii_alphabetic()) {
-        "value" | "val" => None,
-        "version" | "ver" => Some(Property::Version),
-        "create" | "c" => Some(Property::CreateRevision),
-        "mod" | "m" => Some(Property::ModRevision),
+    let target = match line.take_while(|letter| letter.is_ascii_alphabetic()) {
+        "value" | "val" => Target::Value,
+        "counter" => Target::Counter,
+        "version" | "ver" => Target::Property(Property::Version),
+        "create" | "c" => Target::Property(Property::CreateRevision),
+        "mod" | "m" => Target::Property(Property::ModRevision),
         _ => return Err(unknown),
     };
     line.symbol('(')?;
@@ -101,9 +108,13 @@ fn compare(line: &mut Line<'_>) -> Result<Condition, SyntaxError> {
     let relation = relation.ok_or(unknown)?;
     let nothing = line.expected("a quoted value to compare with");
     let with = line.operand()?.ok_or(nothing)?;
-    Ok(match property {
-        None => Condition::Value { key: key.into(), relation, value: with.bytes.into() },
-        Some(property) => Condition::number(key, property, relation, with.number()?),
+    Ok(match target {
+        Target::Counter => {
+            let number = with.text().parse().map_err(|_| with.expected("a 64-bit integer"))?;
+            Condition::counter(key, relation, number)
+        }
+        Target::Value => Condition::Value { key: key.into(), relation, value: with.bytes.into() },
+        Target::Property(property) => Condition::number(key, property, relation, with.number()?),
     })
 }
 

@@ -432,7 +432,8 @@ impl Authorizer {
                 Condition::Value { .. }
                 | Condition::Values { .. }
                 | Condition::Number { .. }
-                | Condition::Holds { .. },
+                | Condition::Holds { .. }
+                | Condition::Counter { .. },
             )
             | Operation::Put { .. }
             | Operation::Delete(_)

@@ -116,6 +116,11 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
         AbortReason::KeyNotFound => (ErrorCode::ConditionFailed, "the key does not exist"),
         AbortReason::Compacted => (ErrorCode::Compacted, "the revision has been compacted"),
         AbortReason::FutureRevision => (ErrorCode::FutureRevision, "the revision is in the future"),
+        AbortReason::BranchOnNonNumber => {
+            let message = "the transaction was aborted: an `if` compares a counter whose value is \
+                not an integer";
+            return Error::not_done(ErrorCode::NotACounter, message);
+        }
         AbortReason::TooManyKeys => {
             let message = format!(
                 "the transaction was aborted: its deletes and range conditions cover more than \

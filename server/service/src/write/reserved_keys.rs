@@ -75,7 +75,7 @@ fn hide_in_condition(condition: &mut Condition, boundaries: Boundaries) {
                 *end = Some(limit);
             }
         }
-        Condition::Value { .. } | Condition::Holds { .. } => {}
+        Condition::Value { .. } | Condition::Holds { .. } | Condition::Counter { .. } => {}
     }
 }
 

@@ -108,6 +108,10 @@ proptest! {
         for (write, mixed, read_only, past) in rounds {
             for mut op in [write, mixed, read_only] {
                 let reply = client.call(native, transaction([to_native(&mut op)]));
+                // Only the etcd API allows a condition on a key that was already written.
+                if reply.as_ref().is_err_and(|error| error.message.contains("old values")) {
+                    continue;
+                }
                 let results = vec![native_result(call(etcd, op).unwrap())];
                 let revision = etcd.service(1).view().revision;
                 prop_assert_eq!(reply, Ok(Response::Transaction { revision, results }));

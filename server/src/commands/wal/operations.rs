@@ -1,6 +1,6 @@
 //! Formats the operations of a logged transaction for `holdfast wal dump`.
 
-use protocol::{Condition, Lifetime};
+use protocol::{Condition, Lifetime, Subject};
 use serde_json::{Map, Value};
 use state::{ConditionRef, LocatedOperation, Operation, Operations};
 use support::json::insert_bytes;
@@ -63,11 +63,8 @@ impl<'a> Summary<'a> {
 }
 
 fn key_of<'a>(condition: &ConditionRef<'a>) -> &'a [u8] {
-    match *condition {
-        Condition::Value { key, .. } => key,
-        Condition::Values { start, .. } | Condition::Number { start, .. } => start,
-        Condition::Holds { lock, .. } => lock,
-    }
+    let (Subject::Key(key) | Subject::Range(key, _) | Subject::Lock(key)) = condition.subject();
+    key
 }
 
 /// Describes the end of a range as a prefix for further details. Empty for a single key.
@@ -96,6 +93,9 @@ fn describe_condition(condition: &ConditionRef<'_>) -> String {
             format!("{}{} {} {number}", within(start, end), property.name(), relation.sign())
         }
         Condition::Holds { token, .. } => format!("held under token {token}"),
+        Condition::Counter { relation, number, .. } => {
+            format!("counter {} {number}", relation.sign())
+        }
     }
 }
 

@@ -93,7 +93,7 @@ impl<'a> Part<'a> {
                     }
                     Condition::Values { start, end, .. } => Some(Part::CompareValues(start, end)),
                     Condition::Number { start, end, .. } => Some(Part::Visit(start, end)),
-                    Condition::Holds { .. } => None,
+                    Condition::Holds { .. } | Condition::Counter { .. } => None,
                 }
             }
             Operation::LeaseCondition { start, end, .. } => Some(Part::Visit(start, end)),

@@ -356,7 +356,8 @@ impl Model {
         let before = (self.keys.clone(), self.removed.clone());
         let mut chosen = Vec::new();
         self.choose(operations, &mut chosen);
-        let branches = (0..64).zip(&chosen).map(|(at, held)| u64::from(*held) << at).sum();
+        let branches =
+            (0..64).zip(&chosen).map(|(at, held)| u64::from(*held == Some(true)) << at).sum();
         let mut chosen = chosen.into_iter();
         let mut changed = false;
         match self.execute_operations(operations, &mut chosen, &mut changed) {
@@ -372,8 +373,8 @@ impl Model {
         }
     }
 
-    /// Evaluates the conditions of every `if` in pre-order.
-    fn choose(&self, operations: Operations<'_>, chosen: &mut Vec<bool>) {
+    /// Evaluates the conditions of every `if` in pre-order. See [`Self::holds`] for `None`.
+    fn choose(&self, operations: Operations<'_>, chosen: &mut Vec<Option<bool>>) {
         for placed in operations.iter() {
             if let Operation::If { conditions, then, otherwise } = placed.operation {
                 let holds = |placed: LocatedOperation<'_>| match placed.operation {
@@ -383,19 +384,25 @@ impl Model {
                         let items = self.keys.iter().filter(|(key, _)| within(key));
                         let leases: Vec<_> = items.map(|(_, item)| self.lease_of(item)).collect();
                         let leases = if leases.is_empty() { vec![0] } else { leases };
-                        leases.iter().all(|stored| relation.holds(stored, &lease))
+                        Some(leases.iter().all(|stored| relation.holds(stored, &lease)))
                     }
                     other => panic!("{other:?}"),
                 };
-                chosen.push(conditions.iter().all(holds));
+                let unmet = conditions.iter().map(holds).find(|it| *it != Some(true));
+                chosen.push(unmet.unwrap_or(Some(true)));
                 self.choose(then, chosen);
                 self.choose(otherwise, chosen);
             }
         }
     }
 
-    fn holds(&self, condition: &ConditionRef<'_>) -> bool {
-        match *condition {
+    /// Returns `None` if the condition compares a non-integer as a counter.
+    fn holds(&self, condition: &ConditionRef<'_>) -> Option<bool> {
+        Some(match *condition {
+            Condition::Counter { key, relation, number } => {
+                let stored = self.keys.get(key).map_or(&b"0"[..], |item| &item.value);
+                relation.holds(&str::from_utf8(stored).ok()?.parse().ok()?, &number)
+            }
             Condition::Value { key, relation, value } => {
                 self.keys.get(key).is_some_and(|item| relation.holds(&item.value[..], value))
             }
@@ -422,19 +429,19 @@ impl Model {
                 let is_it = |(_, held): &((u64, u64), u64)| *held == token;
                 self.locks.seen().iter().any(|seen| seen.0 == lock && seen.1.iter().any(is_it))
             }
-        }
+        })
     }
 
     fn execute_operations(
         &mut self,
         operations: Operations<'_>,
-        chosen: &mut impl Iterator<Item = bool>,
+        chosen: &mut impl Iterator<Item = Option<bool>>,
         changed: &mut bool,
     ) -> Result<(), (u32, AbortReason)> {
         for placed in operations.iter() {
             match placed.operation {
                 Operation::If { then, otherwise, .. } => {
-                    let held = chosen.next().unwrap();
+                    let held = chosen.next().unwrap().ok_or((0, AbortReason::BranchOnNonNumber))?;
                     // Skip the decisions of the `if` operations in the branch that is not taken.
                     let nested = |list: Operations<'_>| {
                         list.walk().filter(|p| matches!(p.operation, Operation::If { .. })).count()
@@ -454,7 +461,7 @@ impl Model {
                     let is_lock = matches!(condition, Condition::Holds { .. });
                     let why =
                         if is_lock { AbortReason::NotHolder } else { AbortReason::ConditionFailed };
-                    if !self.holds(&condition) {
+                    if !self.holds(&condition).ok_or((number, AbortReason::NotANumber))? {
                         return Err((number, why));
                     }
                 }

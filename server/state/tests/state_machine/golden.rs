@@ -181,6 +181,17 @@ fn an_entry_that_compares_the_values_of_ranges_keeps_its_bytes() {
 }
 
 #[test]
+fn an_entry_that_compares_counters_keeps_its_bytes() {
+    let conditions = vec![Condition::counter("stock", Relation::Greater, -1)];
+    let operations = [
+        Operation::If { conditions, then: vec![], otherwise: vec![] },
+        Operation::Require(Condition::counter("sold", Relation::Less, 10)),
+    ];
+    let transaction = transaction(&operations);
+    check("entry_counters.bin", &entry(1_700_000_000_003, &[(Origin::NONE, transaction)]));
+}
+
+#[test]
 fn a_snapshot_with_history_keeps_its_bytes() {
     let mut node = node_at(HISTORY_LEVEL);
     node.apply(&every_command());

@@ -172,7 +172,10 @@ fn conditions() -> Vec<(Condition, Vec<Need>)> {
     assert_rows!(conditions have [
         Condition::Value { .. }, Condition::Values { .. }, Condition::Number { .. },
         Condition::Holds { .. }
-    ] but not []);
+    ] but not [
+        // This condition needs a later feature level, and has its own test.
+        Condition::Counter { .. }
+    ]);
     conditions
 }
 
@@ -306,6 +309,20 @@ fn command_requires_each_of_its_permissions() {
         }
         let origin = origin_of(&mut all, user);
         assert!(!is_forbidden(run(&mut all, user, origin, &command)), "{command:?} {needs:?}");
+    }
+}
+
+#[test]
+fn counter_condition_requires_permission_to_read_its_key() {
+    let require = Operation::Require(Condition::counter("a", Relation::Equal, 1));
+    for (need, is_denied) in
+        [((READ, KEYS, "a"), false), ((READ, KEYS, "b"), true), ((WRITE, KEYS, "a"), true)]
+    {
+        let (mut node, user) = node(&[need]);
+        node.raise(state::RELEASE_0_2_LEVEL);
+        let command = transaction(std::slice::from_ref(&require));
+        let signed = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &command);
+        assert_eq!(is_forbidden(apply(&mut node, &signed).unwrap()), is_denied, "{need:?}");
     }
 }
 

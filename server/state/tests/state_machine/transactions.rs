@@ -8,7 +8,7 @@ use protocol::{
 use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, Command, EntryError, EntryReader, EntrySource, HISTORY_LEVEL, Order,
-    Origin, Outcome, Progress, Wait,
+    Origin, Outcome, Progress, RELEASE_0_2_LEVEL, Wait,
 };
 
 use crate::shorthands::{abort_reason, node_at, transact, transaction};
@@ -357,4 +357,55 @@ fn fencing_register_rejects_a_lower_token() {
     let resolved = transact(&mut node, &advance(5));
     assert_eq!(resolved, Outcome::TransactionUndone { revision: 4, operation: 0, why });
     assert_eq!(node.value("printer").unwrap(), "9");
+}
+
+/// Regression: only byte strings could be compared, so a stock of 9 was greater than 10.
+#[test]
+fn counter_condition_compares_numbers_and_counts_an_absent_key_as_zero() {
+    let mut node = node_at(RELEASE_0_2_LEVEL);
+    transact(&mut node, &[Operation::put("stock", "9"), Operation::put("debt", "-20")]);
+    for (key, stored) in [("stock", 9), ("debt", -20), ("absent", 0)] {
+        for number in [i64::MIN, -20, -3, 0, 9, 10, i64::MAX] {
+            for relation in Relation::ALL {
+                let require = Operation::Require(Condition::counter(key, relation, number));
+                let expected =
+                    (!relation.holds(&stored, &number)).then_some(AbortReason::ConditionFailed);
+                assert_eq!(abort_reason(transact(&mut node, &[require])), expected);
+            }
+        }
+    }
+    let in_stock = Operation::Require(Condition::counter("stock", Relation::Greater, -1));
+    let mut take =
+        |amount| transact(&mut node, &[Operation::add("stock", amount), in_stock.clone()]);
+    assert_eq!(abort_reason(take(-10)), Some(AbortReason::ConditionFailed));
+    assert_eq!(abort_reason(take(-9)), None);
+}
+
+#[test]
+fn counter_condition_on_text_aborts_only_a_transaction_that_reaches_it() {
+    let mut node = node_at(RELEASE_0_2_LEVEL);
+    transact(&mut node, &[Operation::put("text", "none")]);
+    let is_zero = || Condition::counter("text", Relation::Equal, 0);
+    let (put, revision) = (|| Operation::put("a", "1"), node.state.revision());
+    let outcome = transact(&mut node, &[put(), Operation::Require(is_zero())]);
+    let why = AbortReason::NotANumber;
+    assert_eq!(outcome, Outcome::TransactionUndone { revision, operation: 1, why });
+    let mut unless = |value| {
+        let nested = choose(is_zero(), put(), put());
+        abort_reason(transact(&mut node, &[choose(Condition::value("text", value), put(), nested)]))
+    };
+    assert_eq!(unless("other"), Some(AbortReason::BranchOnNonNumber));
+    assert_eq!(unless("none"), None);
+}
+
+#[test]
+fn counter_condition_needs_its_feature_level() {
+    let condition = Condition::counter("a", Relation::Equal, 0);
+    let branch = choose(condition.clone(), Operation::get("a"), Operation::get("a"));
+    for operation in [Operation::Require(condition), branch] {
+        let payload = entry(1, &[(Origin::NONE, transaction(&[operation]))]);
+        let mut older = node_at(RELEASE_0_2_LEVEL - 1);
+        let index = older.state.applied_index() + 1;
+        assert!(older.apply_payload(index, &payload, &mut Vec::new()).is_err());
+    }
 }

@@ -12,7 +12,7 @@ use znode::{DryRun, Entry, Failure, Mode, Sender, Tree, Write};
 use super::unapplied::{Span, UnappliedWrites, Writes};
 use crate::authorizer::Authorizer;
 use crate::command::{CommandRef, ExpectRef};
-use crate::compare::{Comparison, Operand, Verdict};
+use crate::compare::{Comparison, Operand, Verdict, counter};
 use crate::entry::DecodedCommand;
 use crate::item::Item;
 use crate::machine::State;
@@ -93,8 +93,13 @@ impl<'a> Forecast<'a> {
     pub(super) fn aborts(&self, operation: &Operation<'_>, earlier: &Writes) -> bool {
         let keys = &self.state.store.keys;
         let is_settled = |key: &[u8]| self.is_settled((key, Some(&successor(key))), earlier);
-        let number = |key: &[u8]| keys.item(key).map_or(Some(0), |item| item.to_ref().number());
+        let number = |key: &[u8]| counter(keys, key);
         match *operation {
+            Operation::Require { condition: Condition::Counter { key, .. }, .. }
+                if number(key).is_none() =>
+            {
+                is_settled(key)
+            }
             Operation::Require { condition, .. } => self.holds(&condition, earlier) == Some(false),
             Operation::Put { life, .. }
             | Operation::PutSequential { life, .. }
@@ -180,6 +185,11 @@ impl<'a> Forecast<'a> {
             }
             Condition::Number { start, end, property, relation, number } => {
                 compare(relation, Operand::Number(property, number), (start, end))
+            }
+            Condition::Counter { key, relation, number } => {
+                let stored = counter(&self.state.store.keys, key)?;
+                let is_settled = self.is_settled((key, Some(&successor(key))), earlier);
+                is_settled.then(|| relation.holds(&stored, &number))
             }
             // A fencing token is never granted twice.
             Condition::Holds { lock, token } => {
