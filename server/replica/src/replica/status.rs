@@ -81,6 +81,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])
             .chain([("data_encrypted", u64::from(self.engine.meta().data_key.is_some()))])
+            .chain([("data_bytes", self.state.read().data_bytes())])
             .chain([("import_marker", u64::from(has_marker))])
             .chain([("files_missing", u64::from(self.engine.health().is_missing_files))])
             .chain([("out_of_space", u64::from(!self.engine.has_space_to_grow()))])
