@@ -20,6 +20,7 @@ use protocol::{
 use crate::clock::{Clock, within};
 use crate::core::{Core, SessionKey, Target, reads_state, stand_in};
 use crate::driver::Driver;
+use crate::log::Producers;
 use crate::login::ReloadableLogin;
 use crate::options::{ClientOptions, ReadFrom};
 use crate::shared::{CallKind, Reply, Shared, Submission, Timeout, closed};
@@ -77,6 +78,7 @@ struct Handle {
     shared: Arc<Shared>,
     /// The state of the reads and watches, if they do not go to the leader.
     reader: Option<Arc<Shared>>,
+    producers: Producers,
 }
 
 impl Drop for Handle {
@@ -198,7 +200,8 @@ impl Client {
             Ok(shared)
         };
         let reader = (options.read_from == ReadFrom::Endpoints).then(|| core.reader());
-        let mut handle = Handle { shared: spawn(core)?, reader: None };
+        let mut handle =
+            Handle { shared: spawn(core)?, reader: None, producers: Producers::default() };
         handle.reader = reader.map(spawn).transpose()?;
         Ok(Client { handle: Arc::new(handle), timeout, session: None })
     }
@@ -418,13 +421,24 @@ impl Client {
         }
     }
 
-    /// Waits until all in-flight requests have completed. This includes the background cleanup of
-    /// dropped lock guards, sessions and lock acquisitions, and the messages of dropped producers.
-    /// Call it before the process exits.
+    /// Closes the client's producers, waits until their messages are stored, and then
+    /// [settles](Client::settle). Call it before the process exits.
     ///
-    /// Fails with [`Error::Timeout`] if requests are still in flight after the client's timeout.
+    /// Fails with [`Error::Unsent`] if a producer has lost messages, unless one of its own calls has
+    /// returned that failure. Clones of the client stay usable, but their producers are closed too.
+    pub async fn close(self) -> Result<()> {
+        self.producers().close().await;
+        self.settle().await
+    }
+
+    /// Waits until all in-flight requests have completed. This includes the background cleanup of
+    /// dropped lock guards, sessions and lock acquisitions, and the messages of all producers.
+    ///
+    /// Fails with [`Error::Timeout`] if requests are still in flight after the client's timeout, and
+    /// with [`Error::Unsent`] like [`Client::close`].
     pub async fn settle(&self) -> Result<()> {
         let both = async {
+            self.producers().flush().await;
             self.shared().settled()?.await.map_err(|_| closed())?;
             let Some(reader) = &self.handle.reader else { return Ok(()) };
             reader.settled()?.await.map_err(|_| closed())
@@ -434,7 +448,7 @@ impl Client {
             certainty: Certainty::Unknown,
             problem: "requests are still in flight".to_owned(),
         };
-        settled.ok_or_else(timed_out)?
+        self.producers().take_loss().map_or_else(|| settled.ok_or_else(timed_out)?, Err)
     }
 
     /// Sends a raw protocol request to the leader, with the client's timeout and retry rules.
@@ -504,6 +518,10 @@ impl Client {
         let (session, timeout, kind) = (self.session, self.timeout, CallKind::Append);
         let target = Target::Leader;
         self.shared().call(Submission { request, session, target, timeout, kind })
+    }
+
+    pub(crate) fn producers(&self) -> &Producers {
+        &self.handle.producers
     }
 
     /// Sends a request for a log. A write is sent in this client's session if it has one.

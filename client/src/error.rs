@@ -70,6 +70,16 @@ pub enum Error {
         /// Whether the request took effect.
         certainty: Certainty,
     },
+    /// A producer has failed before all its messages were stored, and nothing has reported that yet.
+    #[error("{messages} messages for log `{}` were not confirmed: {source}", log.escape_ascii())]
+    Unsent {
+        /// The producer's log.
+        log: Bytes,
+        /// The number of accepted messages that are not known to be stored.
+        messages: u64,
+        /// The producer's error, which also determines the code and the certainty.
+        source: Box<Error>,
+    },
     /// A lock did not become available within the wait of
     /// [`Session::acquire`](crate::Session::acquire) or [`Client::acquire`](crate::Client::acquire).
     #[error("lock `{}` did not become available within the wait", name.escape_ascii())]
@@ -94,6 +104,7 @@ impl Error {
             | Error::Disconnected { certainty, .. }
             | Error::SessionLost { certainty, .. }
             | Error::Closed { certainty } => *certainty,
+            Error::Unsent { source, .. } => source.certainty(),
             Error::UnexpectedReply { .. } => Certainty::Unknown,
         }
     }
@@ -102,6 +113,12 @@ impl Error {
     /// [`ErrorCode::ResourceExhausted`], this does not mean that the cluster is full.
     pub fn is_quota_exceeded(&self) -> bool {
         matches!(self, Error::Refused(refusal) if refusal.is_quota_exceeded())
+    }
+
+    /// Returns the log's last position if an append has failed because it
+    /// [required](crate::AppendOptions::after) another one, and `None` for any other error.
+    pub fn last_position(&self) -> Option<u64> {
+        if let Error::Refused(refusal) = self { refusal.last_position } else { None }
     }
 
     /// Returns the protocol error code. Codes are stable, so scripts and metrics can rely on them.
@@ -115,6 +132,7 @@ impl Error {
             Error::Disconnected { .. } => ErrorCode::Unavailable,
             Error::SessionLost { .. } => ErrorCode::SessionExpired,
             Error::UnexpectedReply { .. } | Error::NoRandomNumber { .. } => ErrorCode::Internal,
+            Error::Unsent { source, .. } => source.code(),
             Error::Closed { .. } => ErrorCode::ShuttingDown,
             Error::LockUnavailable { .. } => ErrorCode::ConditionFailed,
         }

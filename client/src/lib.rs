@@ -99,6 +99,7 @@ pub use election::{Leader, Leadership, Observer};
 pub use error::Error;
 pub use log::{
     AppendOptions, Commit, Consumer, Log, LogReader, Message, Producer, ProducerOptions, Receipt,
+    Resumption,
 };
 #[doc(hidden)]
 pub use login::SECRET_BYTES_MAX;
@@ -113,9 +114,9 @@ pub use protocol::{
     Certainty, ChangePosition, ClientLoad, Condition, Consistency, ConsumerOffset, ConsumerStatus,
     ErrorCode, Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime,
     LockClaimant, LockMode, LockStatus, LogRetention, LogStart, LogStatus, Login, MemberChange,
-    MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Property,
-    Quota, QuotaScope, QuotaStatus, RangeItem, Relation, Scan, Wait, Watch, record_key,
-    record_position,
+    MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order,
+    ProducerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, RetentionChange,
+    Scan, Wait, Watch, record_key, record_position,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;

@@ -1,36 +1,42 @@
 //! Logs: named sequences of messages, with producers, readers and consumers.
 //!
-//! Logs require protocol version 10. They fail with [`ErrorCode::UnsupportedVersion`] on an older
-//! node, and with [`ErrorCode::UpgradePending`] until all members are upgraded.
+//! A call that a node does not know fails with [`ErrorCode::UnsupportedVersion`], or with
+//! [`ErrorCode::UpgradePending`] until all members are upgraded.
 
 mod call;
 mod consumer;
 mod producer;
+mod producers;
+mod queue;
 mod reader;
 mod receipt;
+mod resumption;
+mod sender;
 
 use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{
-    CursorKind, ErrorCode, KeyRange, LogAction, LogRead, LogRequest, LogResponse, LogRetention,
-    LogStart, LogStatus, LogWrite, Operation,
+    CursorKind, ErrorCode, KeyRange, LogAction, LogRequest, LogStart, LogStatus, LogWrite,
+    Operation, ProducerStatus, RetentionChange,
 };
 
 pub use self::consumer::{Commit, Consumer};
 pub use self::producer::{Producer, ProducerOptions};
+pub(crate) use self::producers::Producers;
 pub use self::reader::{LogReader, Message};
 pub use self::receipt::Receipt;
+pub use self::resumption::Resumption;
+use crate::Result;
 use crate::borrowed::copy;
 use crate::client::Client;
 use crate::session::Session;
-use crate::{Error, Result};
 
 /// A handle to a log, created by [`Client::log`] or [`Session::log`].
 ///
 /// The cluster gives each message a position. Positions rise in commit order, and have gaps. A log
-/// exists from its first write on; until then, it reads as empty.
+/// exists once it has a message, a producer or a retention limit; until then, it reads as empty.
 ///
 /// ```no_run
 /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -66,21 +72,8 @@ impl Client {
     }
 
     /// Lists all logs whose names are in a range, sorted by name.
-    pub async fn logs(&self, mut names: KeyRange) -> Result<Vec<LogStatus>> {
-        let mut all = Vec::new();
-        loop {
-            let response = call::call(self, LogRequest::List(names.clone())).await?;
-            let LogResponse::List { logs, more } = response else {
-                return Err(call::unexpected(&response));
-            };
-            let rest = logs.last().map(|last| names.after(&last.name));
-            all.extend(logs);
-            if !more {
-                return Ok(all);
-            }
-            let problem = "an empty page reports that more logs follow";
-            names = rest.ok_or_else(|| Error::UnexpectedReply { problem: problem.to_owned() })?;
-        }
+    pub async fn logs(&self, names: KeyRange) -> Result<Vec<LogStatus>> {
+        call::list(self, names, LogRequest::List, call::statuses, |log| &log.name).await
     }
 }
 
@@ -142,18 +135,49 @@ impl Log {
         Producer::open(self.client.without_session(), self.name.clone(), options).await
     }
 
-    /// Returns a reader. [`LogStart::End`] means the end at the time of its first read.
+    /// Returns a reader without waiting for the cluster. For [`LogStart::End`], it requests the end
+    /// at once; [`Log::open_reader`] also waits for the response.
     pub fn reader(&self, start: LogStart) -> LogReader {
-        LogReader::new(self.client.clone(), self.name.clone(), start)
+        LogReader::new(self.client.clone(), self.name.clone(), start, None)
+    }
+
+    /// Returns a reader whose start is fixed, so that it has a [position](LogReader::position). From
+    /// [`LogStart::End`], it gets every message that is appended after this call has returned.
+    pub async fn open_reader(&self, start: LogStart) -> Result<LogReader> {
+        let mut reader = self.reader(start);
+        reader.resolve().await?;
+        Ok(reader)
     }
 
     /// Opens a named consumer at its last committed position, or at the beginning if it is new. This
-    /// fences an open consumer of the same name, and creates the log if it does not exist.
+    /// fences an open consumer of the same name. If the log does not exist, the consumer waits for it.
     pub fn consumer(
         &self,
         name: impl AsRef<[u8]>,
     ) -> impl Future<Output = Result<Consumer>> + Send {
-        Consumer::open(self.client.without_session(), self.name.clone(), copy(name))
+        self.consumer_from(name, LogStart::Beginning)
+    }
+
+    /// Like [`Log::consumer`], but a new consumer begins at `start`. An existing one keeps its position.
+    pub fn consumer_from(
+        &self,
+        name: impl AsRef<[u8]>,
+        start: LogStart,
+    ) -> impl Future<Output = Result<Consumer>> + Send {
+        let name = copy(name);
+        async move {
+            let position = match self.position_of(start).await {
+                // Only a new consumer misses those messages, and position 1 reports it to that one.
+                Err(error) if error.code() == ErrorCode::MessagesMissed => 1,
+                position => position?,
+            };
+            Consumer::open(self.client.without_session(), self.name.clone(), name, position).await
+        }
+    }
+
+    /// Lists the named producers, sorted by name.
+    pub async fn producers(&self) -> Result<Vec<ProducerStatus>> {
+        call::producers(&self.client, &self.name, KeyRange::all()).await
     }
 
     /// Returns the log's extent, retention and consumers, or `None` if it does not exist.
@@ -167,13 +191,28 @@ impl Log {
         self.change(LogAction::Trim { before }).await
     }
 
-    /// Replaces both retention limits, and applies them. Creates the log if it does not exist.
-    pub async fn retain(&self, retention: LogRetention) -> Result<()> {
-        self.change(LogAction::Retain(retention)).await
+    /// Changes the retention limits, and applies them. A [`RetentionChange`] keeps the limit that it
+    /// omits, and a [`LogRetention`](protocol::LogRetention) sets both. Creates the log if it does not exist.
+    pub fn retain(
+        &self,
+        change: impl Into<RetentionChange>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        self.change(match change.into() {
+            RetentionChange { age_ms: Some(age_ms), bytes: Some(bytes) } => {
+                LogAction::Retain(protocol::LogRetention { age_ms, bytes })
+            }
+            change => LogAction::Limit(change),
+        })
     }
 
-    /// Deletes the log with its messages, retention, producers and consumers. A missing log is not
-    /// an error.
+    /// Returns the status that the log would have after [`Log::retain`], without changing anything.
+    pub async fn preview_retention(&self, change: RetentionChange) -> Result<Option<LogStatus>> {
+        let request = LogRequest::Preview { log: self.name.clone(), change };
+        Ok(call::statuses(call::call(&self.client, request).await?)?.0.pop())
+    }
+
+    /// Deletes the log with its messages, retention, producers and consumers. Readers and consumers
+    /// with unread messages get [`ErrorCode::MessagesMissed`]. A missing log is not an error.
     pub async fn delete(&self) -> Result<()> {
         self.change(LogAction::Delete).await
     }
@@ -187,16 +226,7 @@ impl Log {
     ) -> impl Future<Output = Result<()>> + Send {
         let name = copy(name);
         async move {
-            let position = match to {
-                LogStart::Beginning => 0,
-                LogStart::Position(position) => position,
-                LogStart::End => u64::MAX,
-                LogStart::Time(_) => {
-                    let read = LogRead { log: self.name.clone(), id: 0, start: to, wait: false };
-                    let page = call::page(call::call(&self.client, LogRequest::Read(read)).await)?;
-                    if page.batches.is_empty() { page.next } else { page.start }
-                }
-            };
+            let position = self.position_of(to).await?;
             self.change(LogAction::Move { name, position }).await
         }
     }
@@ -220,11 +250,21 @@ impl Log {
     }
 
     /// Runs raw actions atomically, as a restore does. Returns the `revision` and the `number` of
-    /// [`LogResponse::Written`].
+    /// [`LogResponse::Written`](protocol::LogResponse::Written).
     #[doc(hidden)]
     pub async fn write(&self, actions: Vec<LogAction>) -> Result<(u64, u64)> {
         let written = call::write(&self.client, LogWrite::new(self.name.clone(), actions)).await?;
         Ok((written.revision, written.number))
+    }
+
+    /// Returns the position that stands for `start` in a move or an open.
+    async fn position_of(&self, start: LogStart) -> Result<u64> {
+        Ok(match start {
+            LogStart::Beginning => 0,
+            LogStart::Position(position) => position,
+            LogStart::End => u64::MAX,
+            LogStart::Time(_) => self.open_reader(start).await?.position(),
+        })
     }
 
     async fn change(&self, action: LogAction) -> Result<()> {
@@ -245,7 +285,8 @@ impl AppendOptions {
     }
 
     /// Requires that the last message ever appended has the position `last`, or with 0 that there is
-    /// none. The append otherwise fails with [`ErrorCode::ConditionFailed`].
+    /// none. The append otherwise fails with [`ErrorCode::ConditionFailed`], and the error has the
+    /// [last position](crate::Error::last_position).
     pub fn after(mut self, last: u64) -> AppendOptions {
         self.last = Some(last);
         self

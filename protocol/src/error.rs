@@ -123,12 +123,18 @@ pub struct Error {
     pub leader: Option<LeaderHint>,
     /// The suggested delay before a retry, in milliseconds, if the server has one.
     pub retry_after_ms: Option<u32>,
+    /// The last position of the log, if an append has failed because it required another one.
+    pub last_position: Option<u64>,
 }
+
+/// The tag of the extension that carries [`Error::last_position`].
+const LAST_POSITION: u16 = 1;
 
 impl Error {
     /// Creates an error without a leader hint or retry delay.
     pub fn new(code: ErrorCode, certainty: Certainty, message: impl Into<String>) -> Error {
-        Error { code, certainty, message: message.into(), leader: None, retry_after_ms: None }
+        let message = message.into();
+        Error { code, certainty, message, leader: None, retry_after_ms: None, last_position: None }
     }
 
     /// Creates an error for a request that did not and will not take effect.
@@ -170,19 +176,30 @@ impl Error {
             leader.encode_body(out);
         });
         put_optional(out, self.retry_after_ms, BufMut::put_u32_le);
+        if let Some(position) = self.last_position {
+            out.put_u16_le(LAST_POSITION);
+            put_bytes(out, &position.to_le_bytes());
+        }
     }
 
     /// Decodes the body of an error frame.
     pub(crate) fn decode(body: Bytes) -> Result<Error, DecodeError> {
         let mut reader = Reader::new(body);
-        let error = Error {
+        let mut error = Error {
             code: ErrorCode::from_u16(reader.u16("code")?),
             certainty: Certainty::from_u8(reader.u8("certainty")?)?,
             message: reader.text("message")?,
             leader: reader.optional("leader", LeaderHint::read)?,
             retry_after_ms: reader.optional("retry_after", |reader| reader.u32("retry_after"))?,
+            last_position: None,
         };
-        reader.finish_extensible()?;
+        while let Some((tag, contents)) = reader.extension()? {
+            if tag == LAST_POSITION {
+                let mut contents = Reader::new(contents);
+                error.last_position = Some(contents.u64("last_position")?);
+                contents.finish()?;
+            }
+        }
         Ok(error)
     }
 }

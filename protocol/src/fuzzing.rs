@@ -117,8 +117,9 @@ fn decode_as_every_type(frame: &Frame) {
         round_trip(frame, |id, out| request.encode_for(frame::IfNotLeader::Refuse, id, out));
     }
     if let Ok(response) = LogResponse::decode(kind, frame.body.clone()) {
-        assert!(LogResponse::has_kind(kind) && response.kind() == kind);
-        round_trip(frame, |id, out| response.encode_into(id, out));
+        let version = if kind == crate::kind::LOG_STATUSES { 10 } else { crate::PROTOCOL_VERSION };
+        assert!(LogResponse::has_kind(kind) && (version == 10 || response.kind() == kind));
+        round_trip(frame, |id, out| response.encode_for(version, id, out));
     }
     if let Ok(request) = StreamRequest::decode(kind, frame.body.clone()) {
         assert!(StreamRequest::has_kind(kind) && request.kind() == kind);

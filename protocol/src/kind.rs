@@ -97,6 +97,12 @@ pub const LOG_WRITE: u8 = 0x60;
 pub const LOG_READ: u8 = 0x61;
 /// Lists one page of logs, with their consumers.
 pub const LOG_LIST: u8 = 0x62;
+/// Reads one page of a log's messages for a consumer, unless it is fenced.
+pub const LOG_CONSUME: u8 = 0x63;
+/// Lists one page of a log's named producers.
+pub const LOG_PRODUCERS: u8 = 0x64;
+/// Requests the status that a log would have under other retention limits.
+pub const LOG_PREVIEW: u8 = 0x65;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -169,10 +175,14 @@ pub const QUOTA_LIST: u8 = 0xd8;
 pub const CLIENT_LIST: u8 = 0xd9;
 /// Answers [`LOG_WRITE`].
 pub const LOG_WRITTEN: u8 = 0xe0;
-/// Answers [`LOG_READ`].
+/// Answers [`LOG_READ`] and [`LOG_CONSUME`].
 pub const LOG_PAGE: u8 = 0xe1;
-/// Answers [`LOG_LIST`].
+/// Answers [`LOG_LIST`] in protocol version 10.
 pub const LOG_STATUSES: u8 = 0xe2;
+/// Answers [`LOG_LIST`] and [`LOG_PREVIEW`].
+pub const LOG_DESCRIPTIONS: u8 = 0xe3;
+/// Answers [`LOG_PRODUCERS`].
+pub const LOG_PRODUCER_LIST: u8 = 0xe4;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

@@ -86,9 +86,10 @@ pub use lock::{
 };
 pub use log::{
     BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, CURSOR_WINDOW,
-    ConsumerStatus, CursorKind, LOG_CONSUMERS_MAX, LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES,
-    LogAction, LogOperation, LogPage, LogRead, LogRequest, LogResponse, LogRetention, LogStart,
-    LogStatus, LogWrite, Messages, PackedMessage, StoredBatch, is_log_name, merge_batches,
+    ConsumerStatus, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint, LOG_CONSUMERS_MAX,
+    LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES, LogAction, LogOperation, LogPage, LogRead, LogRequest,
+    LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Messages, PackedMessage,
+    ProducerStatus, RetentionChange, StoredBatch, is_log_name, merge_batches,
 };
 pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};

@@ -19,17 +19,19 @@ use crate::validate::{check_length, check_read_range, require};
 
 mod action;
 mod batch;
+mod fingerprint;
 mod name;
 mod response;
 
-pub use action::{CursorKind, LogAction, LogOperation, LogRetention};
+pub use action::{CursorKind, LogAction, LogOperation, LogRetention, RetentionChange};
 pub use batch::{
     BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, Messages, PackedMessage,
     merge_batches,
 };
+pub use fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
 use name::check_log_name;
 pub use name::{LOG_NAME_BYTES_MAX, is_log_name};
-pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, StoredBatch};
+pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, ProducerStatus, StoredBatch};
 
 /// The maximum number of consumers of one log.
 pub const LOG_CONSUMERS_MAX: u64 = 1_000;
@@ -55,6 +57,21 @@ pub enum LogRequest {
     Read(LogRead),
     /// Lists one page of the logs whose names are in a range. Answered with [`LogResponse::List`].
     List(KeyRange),
+    /// Lists one page of a log's named producers. Answered with [`LogResponse::Producers`].
+    Producers {
+        /// The log's name.
+        log: Bytes,
+        /// The names of the producers.
+        names: KeyRange,
+    },
+    /// Requests the status that a log would have after a change of its retention. Answered with
+    /// [`LogResponse::List`], which is empty if the log does not exist.
+    Preview {
+        /// The log's name.
+        log: Bytes,
+        /// The change, which is not applied.
+        change: RetentionChange,
+    },
 }
 
 /// An atomic transaction on logs and keys.
@@ -79,6 +96,8 @@ pub struct LogRead {
     pub start: LogStart,
     /// Whether to wait for a message if there is none. The server responds within 30 s.
     pub wait: bool,
+    /// The name and the epoch of the consumer that reads. The read fails if it is fenced.
+    pub consumer: Option<(Bytes, u64)>,
 }
 
 /// Where a reader starts.
@@ -88,28 +107,39 @@ pub enum LogStart {
     Beginning,
     /// At the first message with this or a higher position. Position 0 means the beginning.
     Position(u64),
-    /// At the first retained message that was stored at or after this time, in milliseconds since
-    /// the Unix epoch.
+    /// At the first message that was stored at or after this time, in milliseconds since the Unix
+    /// epoch.
     Time(u64),
     /// After the last message.
     End,
 }
 
 impl LogRequest {
-    /// The protocol version that introduced logs.
-    pub const SINCE: u16 = 10;
+    /// Returns the lowest protocol version that has this request.
+    pub fn since(&self) -> u16 {
+        match self {
+            LogRequest::Write(write) => {
+                write.log_operations.iter().map(|it| it.action.since()).fold(10, u16::max)
+            }
+            LogRequest::Read(LogRead { consumer: None, .. }) | LogRequest::List(_) => 10,
+            LogRequest::Read(_) | LogRequest::Producers { .. } | LogRequest::Preview { .. } => 11,
+        }
+    }
 
     /// Returns whether frames of this type hold a `LogRequest`.
     pub fn has_kind(kind: u8) -> bool {
-        matches!(kind, kind::LOG_WRITE | kind::LOG_READ | kind::LOG_LIST)
+        (kind::LOG_WRITE..=kind::LOG_PREVIEW).contains(&kind)
     }
 
     /// Returns the request's frame type.
     pub fn kind(&self) -> u8 {
         match self {
             LogRequest::Write(_) => kind::LOG_WRITE,
-            LogRequest::Read(_) => kind::LOG_READ,
+            LogRequest::Read(LogRead { consumer: None, .. }) => kind::LOG_READ,
+            LogRequest::Read(_) => kind::LOG_CONSUME,
             LogRequest::List(_) => kind::LOG_LIST,
+            LogRequest::Producers { .. } => kind::LOG_PRODUCERS,
+            LogRequest::Preview { .. } => kind::LOG_PREVIEW,
         }
     }
 
@@ -122,13 +152,26 @@ impl LogRequest {
                 operations: Operation::read_list(&mut reader, 0)?,
                 log_operations: reader.list("log operations", LogOperation::read)?,
             }),
-            kind::LOG_READ => LogRequest::Read(LogRead {
+            kind::LOG_READ | kind::LOG_CONSUME => LogRequest::Read(LogRead {
                 log: reader.bytes("log")?,
                 id: reader.u64("id")?,
                 start: LogStart::read(&mut reader)?,
                 wait: reader.bool("wait")?,
+                consumer: if kind == kind::LOG_CONSUME {
+                    Some((reader.bytes("consumer")?, reader.u64("epoch")?))
+                } else {
+                    None
+                },
             }),
             kind::LOG_LIST => LogRequest::List(KeyRange::read(&mut reader)?),
+            kind::LOG_PRODUCERS => LogRequest::Producers {
+                log: reader.bytes("log")?,
+                names: KeyRange::read(&mut reader)?,
+            },
+            kind::LOG_PREVIEW => LogRequest::Preview {
+                log: reader.bytes("log")?,
+                change: RetentionChange::read(&mut reader)?,
+            },
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -144,13 +187,25 @@ impl LogRequest {
                 put_list(out, operations, |out, operation| operation.encode_body(out));
                 put_list(out, log_operations, |out, operation| operation.encode_body(out));
             }
-            LogRequest::Read(LogRead { log, id, start, wait }) => {
+            LogRequest::Read(LogRead { log, id, start, wait, consumer }) => {
                 put_bytes(out, log);
                 out.put_u64_le(*id);
                 start.encode_body(out);
                 out.put_u8(u8::from(*wait));
+                if let Some((name, epoch)) = consumer {
+                    put_bytes(out, name);
+                    out.put_u64_le(*epoch);
+                }
             }
             LogRequest::List(names) => names.encode_body(out),
+            LogRequest::Producers { log, names } => {
+                put_bytes(out, log);
+                names.encode_body(out);
+            }
+            LogRequest::Preview { log, change } => {
+                put_bytes(out, log);
+                change.encode_body(out);
+            }
         });
     }
 
@@ -158,8 +213,16 @@ impl LogRequest {
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
         match self {
             LogRequest::Write(write) => write.validate(limits),
-            LogRequest::Read(read) => check_log_name("log", &read.log),
+            LogRequest::Read(LogRead { log, consumer, .. }) => {
+                check_log_name("log", log)?;
+                consumer.iter().try_for_each(|(name, _)| check_log_name("consumer", name))
+            }
             LogRequest::List(names) => check_read_range(names, limits),
+            LogRequest::Producers { log, names } => {
+                check_log_name("log", log)?;
+                check_read_range(names, limits)
+            }
+            LogRequest::Preview { log, .. } => check_log_name("log", log),
         }
     }
 }
@@ -176,8 +239,7 @@ impl LogWrite {
     /// Returns whether the write may be sent again after an attempt with an unknown outcome.
     pub fn is_idempotent(&self) -> bool {
         let mut actions = self.log_operations.iter().map(|operation| &operation.action);
-        let is_repeatable =
-            |it: &LogAction| matches!(it, LogAction::Open { .. } | LogAction::Trim { .. });
+        let is_repeatable = |it: &LogAction| it.is_open() || matches!(it, LogAction::Trim { .. });
         self.origin.session != 0
             || matches!(actions.clone().next(), Some(LogAction::Advance { .. }))
             || self.operations.is_empty() && actions.all(is_repeatable)
@@ -205,7 +267,7 @@ impl LogWrite {
         for (index, operation) in self.log_operations.iter().enumerate() {
             operation.validate()?;
             let is_misplaced = matches!(operation.action, LogAction::Advance { .. } if index > 0)
-                || matches!(operation.action, LogAction::Open { .. } if count > 1);
+                || operation.action.is_open() && count > 1;
             require(!is_misplaced, || {
                 "an advance must be the first log operation, and an open the only one".to_owned()
             })?;

@@ -2,8 +2,8 @@
 
 use bytes::BytesMut;
 use protocol::{
-    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, LogRequest, Operation,
-    PROTOCOL_VERSION_MIN, StreamRequest,
+    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, Operation, PROTOCOL_VERSION_MIN,
+    StreamRequest,
 };
 
 use super::class::{Class, Lane};
@@ -442,7 +442,7 @@ impl Conn {
     pub(super) fn check(&self, call: &Pending) -> Result<(), Refusal> {
         let (append, speaks) = (call.as_append(), self.version);
         let since = match (&call.log, &append) {
-            (Some(_), _) => LogRequest::SINCE,
+            (Some(log), _) => log.since(),
             (None, Some(_)) => Append::SINCE,
             (None, None) => call.request.since(),
         };

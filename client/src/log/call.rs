@@ -5,7 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use protocol::{BatchBuilder, CursorKind, LogAction, LogPage, LogRequest, LogResponse, LogWrite};
+use protocol::{
+    BatchBuilder, CursorKind, KeyRange, LogAction, LogPage, LogRequest, LogResponse, LogStatus,
+    LogWrite, ProducerStatus,
+};
 
 use crate::client::{Client, KeptCall};
 use crate::core::log_response;
@@ -54,14 +57,18 @@ impl Future for Started {
 }
 
 impl Cursor {
-    /// Starts a new epoch, which fences the earlier ones.
+    /// Starts a new epoch, which fences the earlier ones. A new consumer starts at `position`.
     pub(super) async fn open(
         client: &Client,
         log: &Bytes,
         kind: CursorKind,
         name: Bytes,
+        position: u64,
     ) -> Result<(Cursor, Written)> {
-        let open = LogAction::Open { kind, name: name.clone() };
+        let open = match position {
+            0 => LogAction::Open { kind, name: name.clone() },
+            _ => LogAction::OpenAt { name: name.clone(), position },
+        };
         let opened = write(client, LogWrite::new(log.clone(), [open])).await?;
         Ok((Cursor { kind, name, epoch: opened.revision, sequence: 0 }, opened))
     }
@@ -96,7 +103,49 @@ pub(super) fn page(response: Result<LogResponse>) -> Result<LogPage> {
     Ok(page)
 }
 
-pub(super) fn unexpected(response: &LogResponse) -> Error {
+pub(super) fn statuses(response: LogResponse) -> Result<(Vec<LogStatus>, bool)> {
+    let LogResponse::List { logs, more } = response else { return Err(unexpected(&response)) };
+    Ok((logs, more))
+}
+
+/// Lists the named producers of `log` whose names are in a range.
+pub(super) async fn producers(
+    client: &Client,
+    log: &Bytes,
+    names: KeyRange,
+) -> Result<Vec<ProducerStatus>> {
+    let request = |names| LogRequest::Producers { log: log.clone(), names };
+    let page = |response| {
+        let LogResponse::Producers { producers, more } = response else {
+            return Err(unexpected(&response));
+        };
+        Ok((producers, more))
+    };
+    list(client, names, request, page, |producer| &producer.name).await
+}
+
+/// Reads all pages of a list that is sorted by name.
+pub(super) async fn list<T>(
+    client: &Client,
+    mut names: KeyRange,
+    request: impl Fn(KeyRange) -> LogRequest,
+    page: fn(LogResponse) -> Result<(Vec<T>, bool)>,
+    name: fn(&T) -> &Bytes,
+) -> Result<Vec<T>> {
+    let mut all = Vec::new();
+    loop {
+        let (items, more) = page(call(client, request(names.clone())).await?)?;
+        let rest = items.last().map(|last| names.after(name(last)));
+        all.extend(items);
+        if !more {
+            return Ok(all);
+        }
+        let problem = "an empty page reports that more pages follow";
+        names = rest.ok_or_else(|| Error::UnexpectedReply { problem: problem.to_owned() })?;
+    }
+}
+
+fn unexpected(response: &LogResponse) -> Error {
     let problem = format!("a response of type {:#04x} does not match its request", response.kind());
     Error::UnexpectedReply { problem }
 }

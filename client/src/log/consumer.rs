@@ -3,7 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use protocol::{CursorKind, LogAction, LogOperation, LogRequest, LogStart, LogWrite, Operation};
+use protocol::{
+    CursorKind, ErrorCode, LogAction, LogOperation, LogRequest, LogStart, LogWrite, Operation,
+};
 
 use super::call::{self, Cursor, Started};
 use super::reader::{LogReader, Message};
@@ -17,7 +19,7 @@ use crate::{Error, Result};
 /// The changes in a [`Commit`] take effect exactly once per message. Effects outside the cluster
 /// happen at least once, because a successor reads the messages after the last commit again.
 ///
-/// Opening a consumer fences its predecessor, whose commits then fail with
+/// Opening a consumer fences its predecessor, whose reads and commits then fail with
 /// [`ErrorCode::Fenced`](crate::ErrorCode::Fenced).
 ///
 /// ```no_run
@@ -39,6 +41,8 @@ pub struct Consumer {
     reader: LogReader,
     /// The commit in flight. It survives a cancelled [`Consumer::commit`].
     committing: Option<Started>,
+    /// The position and the write of a [`Consumer::commit_position`] that has not succeeded.
+    unconfirmed: Option<(u64, LogWrite)>,
     failure: Option<Error>,
 }
 
@@ -52,10 +56,26 @@ pub struct Commit {
 }
 
 impl Consumer {
-    pub(super) async fn open(client: Client, log: Bytes, name: Bytes) -> Result<Consumer> {
-        let (cursor, opened) = Cursor::open(&client, &log, CursorKind::Consumer, name).await?;
-        let reader = LogReader::new(client.clone(), log.clone(), LogStart::Position(opened.number));
-        Ok(Consumer { client, log, cursor, reader, committing: None, failure: None })
+    pub(super) async fn open(
+        client: Client,
+        log: Bytes,
+        name: Bytes,
+        position: u64,
+    ) -> Result<Consumer> {
+        let (cursor, opened) =
+            Cursor::open(&client, &log, CursorKind::Consumer, name, position).await?;
+        let (start, consumer) =
+            (LogStart::Position(opened.number), (cursor.name.clone(), cursor.epoch));
+        let reader = LogReader::new(client.clone(), log.clone(), start, Some(consumer));
+        Ok(Consumer {
+            client,
+            log,
+            cursor,
+            reader,
+            committing: None,
+            unconfirmed: None,
+            failure: None,
+        })
     }
 
     /// See [`LogReader::set_limits`].
@@ -94,12 +114,43 @@ impl Consumer {
     /// consumer's next call waits for its result.
     pub async fn commit(&mut self, commit: Commit) -> Result<()> {
         self.finish_commit().await?;
+        self.confirm_position().await?;
         let advance = self.cursor.advance(self.reader.position());
         let mut write = LogWrite::new(self.log.clone(), [advance]);
         write.operations = commit.operations;
         write.log_operations.extend(commit.appends);
         self.committing = Some(Started::new(&self.client, LogRequest::Write(write)));
         self.finish_commit().await
+    }
+
+    /// Stores a position up to [`Consumer::position`], for a program that has processed only some of
+    /// the delivered messages. The position after a message is its own plus 1.
+    ///
+    /// Unlike [`Consumer::commit`], it may be called again after an error or a cancellation.
+    pub async fn commit_position(&mut self, position: u64) -> Result<()> {
+        let delivered = self.position();
+        // After `skip_missed`, the reader has no position until its next read.
+        if position > delivered && delivered != 0 {
+            let message =
+                format!("cannot commit position {position}: the consumer is at {delivered}");
+            return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
+        }
+        self.finish_commit().await?;
+        if self.unconfirmed.as_ref().is_none_or(|(earlier, _)| *earlier != position) {
+            self.confirm_position().await?;
+            let write = LogWrite::new(self.log.clone(), [self.cursor.advance(position)]);
+            self.unconfirmed = Some((position, write));
+        }
+        self.confirm_position().await
+    }
+
+    /// Sends the unconfirmed position, if any. Its sequence number makes a repetition harmless.
+    async fn confirm_position(&mut self) -> Result<()> {
+        if let Some((_, write)) = &self.unconfirmed {
+            call::write(&self.client, write.clone()).await?;
+            self.unconfirmed = None;
+        }
+        Ok(())
     }
 
     /// Waits for the commit in flight, if any. Fails if any commit has failed.

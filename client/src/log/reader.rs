@@ -44,6 +44,8 @@ pub struct Message {
 pub struct LogReader {
     client: Client,
     log: Bytes,
+    /// The name and the epoch of the consumer that this reader belongs to.
+    consumer: Option<(Bytes, u64)>,
     /// The log's ID in the last page, or 0.
     id: u64,
     /// Where the next page starts.
@@ -77,10 +79,16 @@ struct Unread {
 }
 
 impl LogReader {
-    pub(super) fn new(client: Client, log: Bytes, start: LogStart) -> LogReader {
-        LogReader {
+    pub(super) fn new(
+        client: Client,
+        log: Bytes,
+        start: LogStart,
+        consumer: Option<(Bytes, u64)>,
+    ) -> LogReader {
+        let mut reader = LogReader {
             client,
             log,
+            consumer,
             id: 0,
             start,
             position: if let LogStart::Position(position) = start { position } else { 0 },
@@ -91,7 +99,16 @@ impl LogReader {
             has_missed: false,
             messages_max: MESSAGES_MAX_DEFAULT,
             bytes_max: BYTES_MAX_DEFAULT,
+        };
+        if start == LogStart::End {
+            reader.read = Some(reader.request(false));
         }
+        reader
+    }
+
+    /// Waits until a start at the end or at a time has become a position.
+    pub(super) async fn resolve(&mut self) -> Result<()> {
+        if self.is_resolved() { Ok(()) } else { poll_fn(|cx| self.poll_page(cx, false)).await }
     }
 
     /// Limits the number of messages that one call returns, and the total size of their values. The
@@ -125,10 +142,10 @@ impl LogReader {
         }
     }
 
-    /// Returns the position from which a new reader continues after the messages so far. Before the
-    /// first response, it is 0 unless the reader starts at a [`LogStart::Position`].
+    /// Returns the position from which a new reader continues after the messages so far. While a
+    /// start at the end or at a time is unresolved, it is `u64::MAX`, at which no reader can start.
     pub fn position(&self) -> u64 {
-        self.position
+        if self.is_resolved() { self.position } else { u64::MAX }
     }
 
     /// After [`ErrorCode::MessagesMissed`], continues at the oldest retained message. Does nothing
@@ -138,6 +155,10 @@ impl LogReader {
             (self.id, self.position, self.has_missed) = (0, 0, false);
             self.restart(LogStart::Beginning);
         }
+    }
+
+    fn is_resolved(&self) -> bool {
+        matches!(self.start, LogStart::Beginning | LogStart::Position(_))
     }
 
     fn poll_messages(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Message>>> {
@@ -166,7 +187,8 @@ impl LogReader {
     }
 
     fn request(&self, wait: bool) -> Started {
-        let read = LogRead { log: self.log.clone(), id: self.id, start: self.start, wait };
+        let (log, consumer) = (self.log.clone(), self.consumer.clone());
+        let read = LogRead { log, id: self.id, start: self.start, wait, consumer };
         Started::new(&self.client, LogRequest::Read(read))
     }
 

@@ -229,6 +229,7 @@ fn error_for_unfed_calls(error: &Error) -> Option<Error> {
             Some(Error::Refused(protocol::Error { certainty, ..refusal.clone() }))
         }
         Error::Refused(_)
+        | Error::Unsent { .. }
         | Error::NoEndpoints
         | Error::BadEndpoint { .. }
         | Error::BadCertificate { .. }

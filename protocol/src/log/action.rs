@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
 use super::name::check_log_name;
 use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
 use crate::error::Error;
@@ -36,7 +37,17 @@ pub struct LogRetention {
     pub bytes: u64,
 }
 
-/// A change of a log. Append, open, move and retain create the log if it does not exist.
+/// A change of a log's [retention limits](LogRetention). `None` keeps a limit, and 0 removes it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct RetentionChange {
+    /// The new [`LogRetention::age_ms`].
+    pub age_ms: Option<u64>,
+    /// The new [`LogRetention::bytes`].
+    pub bytes: Option<u64>,
+}
+
+/// A change of a log. An append, the open of a producer and a change of retention create the log if
+/// it does not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum LogAction {
@@ -92,7 +103,8 @@ pub enum LogAction {
     },
     /// Replaces both retention limits, and applies them.
     Retain(LogRetention),
-    /// Deletes the log with its messages, retention, producers and consumers.
+    /// Deletes the log with its messages, retention, producers and consumers. Readers and consumers
+    /// that had unread messages learn of the loss.
     Delete,
     /// Creates an empty log that only a restore can use. The restore's ID is the revision of the
     /// write. The log of an unfinished restore is always replaced.
@@ -131,6 +143,27 @@ pub enum LogAction {
         /// The position below which the source has trimmed all messages, or 0.
         floor: u64,
     },
+    /// Stores the fingerprint of a named producer. It is valid while the producer has `count`
+    /// messages.
+    SaveFingerprint {
+        /// The producer's name.
+        name: Bytes,
+        /// The number of messages that the fingerprint covers.
+        count: u64,
+        /// See [`Fingerprint::checksum`].
+        checksum: u32,
+        /// See [`Fingerprint::source`].
+        source: Bytes,
+    },
+    /// Changes the given retention limits, and applies both.
+    Limit(RetentionChange),
+    /// Like [`LogAction::Open`] for a consumer, with a start for a new one.
+    OpenAt {
+        /// The consumer's name.
+        name: Bytes,
+        /// The position of a new consumer. 0 means the beginning, and `u64::MAX` the end.
+        position: u64,
+    },
 }
 
 impl LogAction {
@@ -140,6 +173,25 @@ impl LogAction {
             return None;
         };
         Some(batch)
+    }
+
+    /// Returns the action that stores the fingerprint of a producer's first `count` messages.
+    pub fn save_fingerprint(name: Bytes, count: u64, fingerprint: Fingerprint) -> LogAction {
+        let Fingerprint { checksum, source } = fingerprint;
+        LogAction::SaveFingerprint { name, count, checksum, source }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self, LogAction::Open { .. } | LogAction::OpenAt { .. })
+    }
+
+    /// Returns the lowest protocol version that has this action.
+    pub(super) fn since(&self) -> u16 {
+        let is_new = matches!(
+            self,
+            LogAction::SaveFingerprint { .. } | LogAction::Limit(_) | LogAction::OpenAt { .. }
+        );
+        if is_new { 11 } else { 10 }
     }
 }
 
@@ -158,7 +210,19 @@ impl LogOperation {
             | LogAction::Advance { kind, name, .. }
             | LogAction::Forget { kind, name, .. }
             | LogAction::RestoreCursor { kind, name, .. } => check_log_name(kind.name(), name),
-            LogAction::Move { name, .. } => check_log_name("consumer", name),
+            LogAction::Move { name, .. } | LogAction::OpenAt { name, .. } => {
+                check_log_name("consumer", name)
+            }
+            LogAction::SaveFingerprint { name, source, .. } => {
+                check_log_name("producer", name)?;
+                require(source.len() <= FINGERPRINT_SOURCE_BYTES_MAX, || {
+                    let (bytes, limit) = (source.len(), FINGERPRINT_SOURCE_BYTES_MAX);
+                    format!("the producer's source has {bytes} bytes, but the limit is {limit}")
+                })
+            }
+            LogAction::Limit(change) => require(*change != RetentionChange::default(), || {
+                "a change of retention needs an age or a size".to_owned()
+            }),
             LogAction::RestoreBatch { position, .. }
             | LogAction::FinishRestore { deleted: position, .. } => {
                 require(i64::try_from(*position).is_ok(), || {
@@ -227,6 +291,22 @@ impl LogOperation {
                 out.put_u8(11);
                 numbers(out, &[id, deleted, floor]);
             }
+            LogAction::SaveFingerprint { name, count, checksum, source } => {
+                out.put_u8(12);
+                put_bytes(out, name);
+                out.put_u64_le(*count);
+                out.put_u32_le(*checksum);
+                put_bytes(out, source);
+            }
+            LogAction::Limit(change) => {
+                out.put_u8(13);
+                change.encode_body(out);
+            }
+            LogAction::OpenAt { name, position } => {
+                out.put_u8(14);
+                put_bytes(out, name);
+                out.put_u64_le(*position);
+            }
         }
     }
 
@@ -272,6 +352,16 @@ impl LogOperation {
                 deleted: reader.u64("deleted")?,
                 floor: reader.u64("floor")?,
             },
+            12 => LogAction::SaveFingerprint {
+                name: reader.bytes("name")?,
+                count: reader.u64("count")?,
+                checksum: reader.u32("checksum")?,
+                source: reader.bytes("source")?,
+            },
+            13 => LogAction::Limit(RetentionChange::read(reader)?),
+            14 => {
+                LogAction::OpenAt { name: reader.bytes("name")?, position: reader.u64("position")? }
+            }
             value => {
                 return Err(DecodeError::BadField { field: "log operation", value: value.into() });
             }
@@ -302,5 +392,34 @@ impl LogRetention {
 
     pub(super) fn read(reader: &mut Reader) -> Result<LogRetention, DecodeError> {
         Ok(LogRetention { age_ms: reader.u64("age_ms")?, bytes: reader.u64("bytes")? })
+    }
+}
+
+impl RetentionChange {
+    /// Returns the limits that result from this change of `retention`.
+    pub fn applied_to(self, retention: LogRetention) -> LogRetention {
+        LogRetention {
+            age_ms: self.age_ms.unwrap_or(retention.age_ms),
+            bytes: self.bytes.unwrap_or(retention.bytes),
+        }
+    }
+
+    pub(super) fn encode_body(self, out: &mut BytesMut) {
+        put_optional(out, self.age_ms, BufMut::put_u64_le);
+        put_optional(out, self.bytes, BufMut::put_u64_le);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<RetentionChange, DecodeError> {
+        Ok(RetentionChange {
+            age_ms: reader.optional("age_ms", |reader| reader.u64("age_ms"))?,
+            bytes: reader.optional("bytes", |reader| reader.u64("bytes"))?,
+        })
+    }
+}
+
+/// Replaces both limits.
+impl From<LogRetention> for RetentionChange {
+    fn from(retention: LogRetention) -> RetentionChange {
+        RetentionChange { age_ms: Some(retention.age_ms), bytes: Some(retention.bytes) }
     }
 }

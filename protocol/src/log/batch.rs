@@ -137,6 +137,11 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
+    /// Returns the messages with their lengths.
+    pub(super) fn packed_messages(&self) -> &[u8] {
+        self.bytes.get(HEADER_BYTES_MAX..).unwrap_or_default()
+    }
+
     /// Returns the encoded batch, or `None` if it has no message.
     pub fn finish(self) -> Option<Bytes> {
         let BatchBuilder { mut bytes, count } = self;
@@ -288,7 +293,7 @@ pub fn merge_batches(batches: &[(u64, u64, &[u8])]) -> Result<Bytes, BatchError>
 }
 
 #[inline]
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push((number & 0x7f) as u8 | 0x80);
         number >>= 7;

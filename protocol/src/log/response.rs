@@ -3,8 +3,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::action::LogRetention;
-use crate::codec::{DecodeError, Reader, put_bytes, put_list};
-use crate::{frame, kind};
+use super::fingerprint::Fingerprint;
+use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
+use crate::{PROTOCOL_VERSION, frame, kind};
 
 /// The response to a [`LogRequest`](crate::LogRequest) that has succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +27,13 @@ pub enum LogResponse {
         /// The logs.
         logs: Vec<LogStatus>,
         /// Whether more logs follow the last one.
+        more: bool,
+    },
+    /// One page of named producers, sorted by name.
+    Producers {
+        /// The producers.
+        producers: Vec<ProducerStatus>,
+        /// Whether more producers follow the last one.
         more: bool,
     },
 }
@@ -90,12 +98,25 @@ pub struct ConsumerStatus {
     pub position: u64,
     /// The number of retained messages from that position on.
     pub lag: u64,
+    /// Whether messages from that position on were discarded.
+    pub has_missed: bool,
+}
+
+/// The progress of a named producer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProducerStatus {
+    /// The producer's name.
+    pub name: Bytes,
+    /// The number of messages that were stored under that name.
+    pub count: u64,
+    /// The fingerprint of those messages, unless a client of protocol version 10 has stored some.
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl LogResponse {
     /// Returns whether frames of this type hold a `LogResponse`.
     pub fn has_kind(kind: u8) -> bool {
-        matches!(kind, kind::LOG_WRITTEN | kind::LOG_PAGE | kind::LOG_STATUSES)
+        (kind::LOG_WRITTEN..=kind::LOG_PRODUCER_LIST).contains(&kind)
     }
 
     /// Returns the response's frame type.
@@ -103,7 +124,8 @@ impl LogResponse {
         match self {
             LogResponse::Written { .. } => kind::LOG_WRITTEN,
             LogResponse::Page(_) => kind::LOG_PAGE,
-            LogResponse::List { .. } => kind::LOG_STATUSES,
+            LogResponse::List { .. } => kind::LOG_DESCRIPTIONS,
+            LogResponse::Producers { .. } => kind::LOG_PRODUCER_LIST,
         }
     }
 
@@ -123,9 +145,13 @@ impl LogResponse {
                 more: reader.bool("more")?,
                 batches: reader.list("batches", StoredBatch::read)?,
             }),
-            kind::LOG_STATUSES => LogResponse::List {
+            kind::LOG_STATUSES | kind::LOG_DESCRIPTIONS => LogResponse::List {
                 more: reader.bool("more")?,
-                logs: reader.list("logs", LogStatus::read)?,
+                logs: reader.list("logs", |reader| LogStatus::read(reader, kind))?,
+            },
+            kind::LOG_PRODUCER_LIST => LogResponse::Producers {
+                more: reader.bool("more")?,
+                producers: reader.list("producers", ProducerStatus::read)?,
             },
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
@@ -135,7 +161,16 @@ impl LogResponse {
 
     /// Appends this response to `out` as a complete frame.
     pub fn encode_into(&self, request_id: u64, out: &mut BytesMut) {
-        frame::encode(self.kind(), request_id, out, |out| match self {
+        self.encode_for(PROTOCOL_VERSION, request_id, out);
+    }
+
+    /// Like [`LogResponse::encode_into`], for a connection of this protocol version.
+    pub fn encode_for(&self, version: u16, request_id: u64, out: &mut BytesMut) {
+        let kind = match self.kind() {
+            kind::LOG_DESCRIPTIONS if version <= 10 => kind::LOG_STATUSES,
+            kind => kind,
+        };
+        frame::encode(kind, request_id, out, |out| match self {
             LogResponse::Written { revision, number, bytes_max } => {
                 out.put_u64_le(*revision);
                 out.put_u64_le(*number);
@@ -153,7 +188,11 @@ impl LogResponse {
             }
             LogResponse::List { logs, more } => {
                 out.put_u8(u8::from(*more));
-                put_list(out, logs, |out, log| log.encode_body(out));
+                put_list(out, logs, |out, log| log.encode_body(kind, out));
+            }
+            LogResponse::Producers { producers, more } => {
+                out.put_u8(u8::from(*more));
+                put_list(out, producers, |out, producer| producer.encode_body(out));
             }
         });
     }
@@ -186,10 +225,10 @@ impl StoredBatch {
 impl LogStatus {
     /// Returns the size of the status in a page, in bytes.
     pub fn encoded_bytes(&self) -> usize {
-        65 + self.name.len() + self.consumers.iter().map(|it| 20 + it.name.len()).sum::<usize>()
+        65 + self.name.len() + self.consumers.iter().map(|it| 21 + it.name.len()).sum::<usize>()
     }
 
-    fn encode_body(&self, out: &mut BytesMut) {
+    fn encode_body(&self, kind: u8, out: &mut BytesMut) {
         put_bytes(out, &self.name);
         for number in [self.first, self.last, self.messages, self.bytes] {
             out.put_u64_le(number);
@@ -201,10 +240,13 @@ impl LogStatus {
             put_bytes(out, &consumer.name);
             out.put_u64_le(consumer.position);
             out.put_u64_le(consumer.lag);
+            if kind == kind::LOG_DESCRIPTIONS {
+                out.put_u8(u8::from(consumer.has_missed));
+            }
         });
     }
 
-    fn read(reader: &mut Reader) -> Result<LogStatus, DecodeError> {
+    fn read(reader: &mut Reader, kind: u8) -> Result<LogStatus, DecodeError> {
         Ok(LogStatus {
             name: reader.bytes("name")?,
             first: reader.u64("first")?,
@@ -219,6 +261,36 @@ impl LogStatus {
                     name: reader.bytes("consumer")?,
                     position: reader.u64("position")?,
                     lag: reader.u64("lag")?,
+                    has_missed: kind == kind::LOG_DESCRIPTIONS && reader.bool("missed")?,
+                })
+            })?,
+        })
+    }
+}
+
+impl ProducerStatus {
+    /// Returns the size of the status in a page, in bytes.
+    pub fn encoded_bytes(&self) -> usize {
+        13 + self.name.len() + self.fingerprint.as_ref().map_or(0, |it| 8 + it.source.len())
+    }
+
+    fn encode_body(&self, out: &mut BytesMut) {
+        put_bytes(out, &self.name);
+        out.put_u64_le(self.count);
+        put_optional(out, self.fingerprint.as_ref(), |out, fingerprint| {
+            out.put_u32_le(fingerprint.checksum);
+            put_bytes(out, &fingerprint.source);
+        });
+    }
+
+    fn read(reader: &mut Reader) -> Result<ProducerStatus, DecodeError> {
+        Ok(ProducerStatus {
+            name: reader.bytes("producer")?,
+            count: reader.u64("count")?,
+            fingerprint: reader.optional("fingerprint", |reader| {
+                Ok(Fingerprint {
+                    checksum: reader.u32("checksum")?,
+                    source: reader.bytes("source")?,
                 })
             })?,
         })

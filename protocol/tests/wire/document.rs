@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 86] = [
+pub(crate) const KINDS: [(u8, &str); 91] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -102,6 +102,9 @@ pub(crate) const KINDS: [(u8, &str); 86] = [
     (kind::LOG_WRITE, "LogWrite"),
     (kind::LOG_READ, "LogRead"),
     (kind::LOG_LIST, "LogList"),
+    (kind::LOG_CONSUME, "LogConsume"),
+    (kind::LOG_PRODUCERS, "LogProducers"),
+    (kind::LOG_PREVIEW, "LogPreview"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -136,6 +139,8 @@ pub(crate) const KINDS: [(u8, &str); 86] = [
     (kind::LOG_WRITTEN, "LogWritten"),
     (kind::LOG_PAGE, "LogPage"),
     (kind::LOG_STATUSES, "LogStatuses"),
+    (kind::LOG_DESCRIPTIONS, "LogDescriptions"),
+    (kind::LOG_PRODUCER_LIST, "LogProducerList"),
     (kind::ERROR, "Error"),
 ];
 
@@ -163,9 +168,11 @@ fn documented_version_table_lists_new_requests() {
                 Message::StreamRequest(request) => (request.kind(), StreamRequest::SINCE),
                 Message::BulkRequest(request) => (request.kind(), request.since()),
                 Message::Append(_) => (kind::APPEND, protocol::Append::SINCE),
-                Message::LogRequest(request) => (request.kind(), protocol::LogRequest::SINCE),
+                // A later version may add actions to a write without adding a kind.
+                Message::LogRequest(protocol::LogRequest::Write(_)) => (kind::LOG_WRITE, 10),
+                Message::LogRequest(request) => (request.kind(), request.since()),
                 Message::Hello(_)
-                | Message::LogResponse(_)
+                | Message::LogResponse(..)
                 | Message::BulkResponse(_)
                 | Message::Welcome(_)
                 | Message::Response(_)

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use protocol::{
-    Condition, ConsumerStatus, CursorKind, KeyRange, LogAction, LogOperation, LogPage, LogRead,
-    LogRequest, LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Operation, Origin,
-    StoredBatch,
+    Condition, ConsumerStatus, CursorKind, Fingerprint, KeyRange, LogAction, LogOperation, LogPage,
+    LogRead, LogRequest, LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Operation,
+    Origin, ProducerStatus, RetentionChange, StoredBatch,
 };
 
 /// A batch of the messages `paid`, the empty one, and `sent`.
@@ -16,10 +16,16 @@ pub(crate) const MERGED_BATCH: &[u8] =
 
 const TIME_MS: u64 = 1_700_000_000_000;
 const RETENTION: LogRetention = LogRetention { age_ms: 60_000, bytes: 1 << 30 };
+const AGE_ONLY: RetentionChange = RetentionChange { age_ms: Some(60_000), bytes: None };
+/// The CRC-32 of the messages of [`PLAIN_BATCH`], each with its length.
+pub(crate) const PLAIN_CHECKSUM: u32 = 0xb852_5202;
 
 pub(crate) fn requests() -> Vec<(&'static str, LogRequest)> {
-    let read =
-        |id, start, wait| LogRequest::Read(LogRead { log: "orders".into(), id, start, wait });
+    let read = |id, start, wait| {
+        LogRequest::Read(LogRead { log: "orders".into(), id, start, wait, consumer: None })
+    };
+    let (start, consumer) = (LogStart::Position(11), Some(("billing".into(), 9)));
+    let consume = LogRead { log: "orders".into(), id: 7, start, wait: true, consumer };
     let mut requests: Vec<_> =
         writes().into_iter().map(|(name, write)| (name, LogRequest::Write(write))).collect();
     requests.extend([
@@ -28,6 +34,12 @@ pub(crate) fn requests() -> Vec<(&'static str, LogRequest)> {
         ("log_read_time", read(0, LogStart::Time(TIME_MS), false)),
         ("log_read_end", read(0, LogStart::End, true)),
         ("log_list", LogRequest::List(KeyRange::prefix("or"))),
+        ("log_consume", LogRequest::Read(consume)),
+        (
+            "log_producers",
+            LogRequest::Producers { log: "orders".into(), names: KeyRange::key("shop") },
+        ),
+        ("log_preview", LogRequest::Preview { log: "orders".into(), change: AGE_ONLY }),
     ]);
     requests
 }
@@ -57,6 +69,8 @@ fn writes() -> Vec<(&'static str, LogWrite)> {
         LogAction::RestoreCursor { id, kind: consumer, name: "billing".into(), progress: 13 },
         LogAction::FinishRestore { id, deleted: 8, floor: 11 },
     ];
+    let fingerprint = Fingerprint { checksum: PLAIN_CHECKSUM, source: Bytes::new() };
+    let save = LogAction::save_fingerprint("shop".into(), 13, fingerprint);
     vec![
         ("log_append", one(append(None))),
         ("log_append_after", append_after),
@@ -70,6 +84,12 @@ fn writes() -> Vec<(&'static str, LogWrite)> {
         ("log_delete", one(LogAction::Delete)),
         ("log_begin_restore", one(LogAction::BeginRestore { replace: true })),
         ("log_restore", LogWrite::new("orders", restore)),
+        (
+            "log_produce_fingerprint",
+            LogWrite::new("orders", [advance(producer, "shop"), append(None), save]),
+        ),
+        ("log_limit", one(LogAction::Limit(AGE_ONLY))),
+        ("log_open_at", one(LogAction::OpenAt { name: "billing".into(), position: u64::MAX })),
     ]
 }
 
@@ -80,6 +100,21 @@ pub(crate) fn responses() -> Vec<(&'static str, LogResponse)> {
     ];
     let page = LogPage { id: 7, start: 11, next: 304, more: true, batches };
     let empty = LogPage { id: 0, start: 1, next: 1, more: false, batches: Vec::new() };
+    let fingerprint = Some(Fingerprint { checksum: PLAIN_CHECKSUM, source: "file".into() });
+    let producers = vec![
+        ProducerStatus { name: "old".into(), count: 2, fingerprint: None },
+        ProducerStatus { name: "shop".into(), count: 13, fingerprint },
+    ];
+    vec![
+        ("log_written", LogResponse::Written { revision: 12, number: 10, bytes_max: 1 << 20 }),
+        ("log_page", LogResponse::Page(page)),
+        ("log_page_empty", LogResponse::Page(empty)),
+        ("log_descriptions", list(true)),
+        ("log_producer_list", LogResponse::Producers { producers, more: true }),
+    ]
+}
+
+pub(crate) fn list(has_missed: bool) -> LogResponse {
     let status = LogStatus {
         name: "orders".into(),
         first: 11,
@@ -89,12 +124,12 @@ pub(crate) fn responses() -> Vec<(&'static str, LogResponse)> {
         retention: RETENTION,
         is_restoring: false,
         producers: 2,
-        consumers: vec![ConsumerStatus { name: "billing".into(), position: 13, lag: 4 }],
+        consumers: vec![ConsumerStatus {
+            name: "billing".into(),
+            position: 13,
+            lag: 4,
+            has_missed,
+        }],
     };
-    vec![
-        ("log_written", LogResponse::Written { revision: 12, number: 10, bytes_max: 1 << 20 }),
-        ("log_page", LogResponse::Page(page)),
-        ("log_page_empty", LogResponse::Page(empty)),
-        ("log_statuses", LogResponse::List { logs: vec![status], more: true }),
-    ]
+    LogResponse::List { logs: vec![status], more: true }
 }

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Condition, CursorKind, DecodeError, ErrorCode, KeyRange, LOG_NAME_BYTES_MAX,
+    Condition, CursorKind, DecodeError, ErrorCode, Fingerprint, KeyRange, LOG_NAME_BYTES_MAX,
     LOG_OPERATION_BYTES, Lifetime, Limits, LogAction, LogRead, LogRequest, LogResponse,
     LogRetention, LogStart, LogStatus, LogWrite, Operation, Origin, StoredBatch, frame, kind,
 };
@@ -56,7 +56,8 @@ fn name_is_short_utf8_without_control_characters() {
     ];
     for (name, error) in names {
         let name = Bytes::copy_from_slice(name);
-        let read = LogRead { log: name.clone(), id: 0, start: LogStart::End, wait: false };
+        let read =
+            LogRead { log: name.clone(), id: 0, start: LogStart::End, wait: false, consumer: None };
         assert_eq!(error_of(&LogRequest::Read(read)), error, "{name:?}");
         assert_eq!(write_error(LogWrite::new(name.clone(), [append()])), error, "{name:?}");
         let consumer = LogAction::Move { name: name.clone(), position: 0 };
@@ -184,4 +185,30 @@ fn announced_sizes_add_up_to_the_encoded_page() {
         response.encode_into(1, &mut wire);
         assert_eq!(wire.len() - frame::HEADER_BYTES, expected, "{name}");
     }
+}
+
+#[test]
+fn checksum_of_messages_does_not_depend_on_their_batches() {
+    let (mut batch, mut checksum) = (protocol::BatchBuilder::new(), 0);
+    for message in ["paid", "", "sent"] {
+        batch.push(message.as_bytes());
+        checksum = Fingerprint::with_message(checksum, message.as_bytes());
+    }
+    assert_eq!([checksum, Fingerprint::with_batch(0, &batch)], [log_samples::PLAIN_CHECKSUM; 2]);
+    assert_ne!(Fingerprint::with_message(0, b"paidsent"), checksum);
+}
+
+#[test]
+fn source_and_retention_change_are_validated() {
+    let save = |bytes| {
+        let fingerprint = Fingerprint { checksum: 1, source: vec![0; bytes].into() };
+        write_error(write([LogAction::save_fingerprint("shop".into(), 1, fingerprint)]))
+    };
+    assert_eq!([save(52), save(53)], [None, INVALID]);
+    assert_eq!(
+        write_error(write([LogAction::Limit(protocol::RetentionChange::default())])),
+        INVALID
+    );
+    let open_at = LogAction::OpenAt { name: "billing".into(), position: 1 };
+    assert_eq!(write_error(write([open_at, append()])), INVALID);
 }

@@ -185,6 +185,7 @@ fn error() -> impl Strategy<Value = Error> {
             message,
             leader,
             retry_after_ms,
+            last_position: retry_after_ms.filter(|it| it % 2 == 0).map(u64::from),
         },
     )
 }

@@ -27,7 +27,8 @@ pub(crate) enum Message {
     BulkRequest(BulkRequest),
     BulkResponse(BulkResponse),
     LogRequest(LogRequest),
-    LogResponse(LogResponse),
+    /// A response, and the protocol version of its connection.
+    LogResponse(LogResponse, u16),
 }
 
 /// The request ID with which every sample message is encoded.
@@ -47,7 +48,9 @@ impl Message {
             Message::LogRequest(request) => {
                 request.encode_for(protocol::IfNotLeader::Refuse, REQUEST_ID, &mut out);
             }
-            Message::LogResponse(response) => response.encode_into(REQUEST_ID, &mut out),
+            Message::LogResponse(response, version) => {
+                response.encode_for(*version, REQUEST_ID, &mut out);
+            }
             Message::BulkRequest(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::BulkResponse(response) => response.encode_into(REQUEST_ID, &mut out),
             Message::StreamRequest(request) => request.encode_into(REQUEST_ID, &mut out),
@@ -72,7 +75,9 @@ impl Message {
             Message::Response(_) => Response::decode(kind, body).map(Message::Response),
             Message::Append(_) => Append::decode(body).map(Message::Append),
             Message::LogRequest(_) => LogRequest::decode(kind, body).map(Message::LogRequest),
-            Message::LogResponse(_) => LogResponse::decode(kind, body).map(Message::LogResponse),
+            Message::LogResponse(_, version) => {
+                LogResponse::decode(kind, body).map(|it| Message::LogResponse(it, *version))
+            }
             Message::BulkRequest(_) => BulkRequest::decode(kind, body).map(Message::BulkRequest),
             Message::BulkResponse(_) => BulkResponse::decode(kind, body).map(Message::BulkResponse),
             Message::StreamRequest(_) => {
@@ -110,7 +115,13 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     let requests = log_samples::requests().into_iter();
     samples.extend(requests.map(|(name, request)| (name, Message::LogRequest(request))));
     let responses = log_samples::responses().into_iter();
-    samples.extend(responses.map(|(name, response)| (name, Message::LogResponse(response))));
+    samples.extend(responses.map(|(name, response)| {
+        (name, Message::LogResponse(response, protocol::PROTOCOL_VERSION))
+    }));
+    samples.push(("log_statuses", Message::LogResponse(log_samples::list(false), 10)));
+    let changed = Error::not_done(ErrorCode::ConditionFailed, "the log has changed");
+    let changed = Response::Error(Error { last_position: Some(303), ..changed });
+    samples.push(("error_last_position", Message::Response(changed)));
     let operations = vec![
         Operation::Require(Condition::holds("orders", 7)),
         Operation::put_sequential(Lifetime::Endless, "orders/", "paid"),

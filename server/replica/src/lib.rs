@@ -27,6 +27,7 @@ mod compactor;
 #[doc(hidden)]
 mod compat;
 mod context;
+mod cursor_order;
 mod error;
 mod expiry;
 mod forwarder;

@@ -25,6 +25,7 @@ use crate::checkpoint_body::{Loader, load_state, load_window};
 use crate::checkpointer::Checkpointer;
 use crate::clock::TurnClock;
 use crate::compactor::Compactor;
+use crate::cursor_order::CursorOrder;
 use crate::error::ReplicaError;
 use crate::expiry::KeyExpiry;
 use crate::forwarder::Forwarder;
@@ -131,6 +132,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     deadlines: Deadlines,
     key_expiry: KeyExpiry,
     logs: LogUpkeep,
+    cursor_order: CursorOrder,
     notifier: Notifier,
     availability: AvailabilityMonitor,
     freshness: Freshness,
@@ -229,6 +231,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             deadlines: Deadlines::new(options.raft.tick),
             key_expiry: KeyExpiry::default(),
             logs: LogUpkeep::new(entry_bytes_max),
+            cursor_order: CursorOrder::default(),
             notifier: Notifier::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes)
                 .with_disk_bytes(options.disk_bytes),

@@ -58,6 +58,8 @@ pub async fn serve(
     }
     let hello =
         first.as_ref().ok().and_then(|it| Hello::decode(it.header.kind, it.body.clone()).ok());
+    let version =
+        hello.as_ref().map(|it| it.version_max).filter(|it| *it < protocol::PROTOCOL_VERSION);
     let name = hello.map(|hello| hello.client).unwrap_or_default();
     let caller = match &first {
         // Boxed, so that the task does not keep the login's memory for the whole connection.
@@ -73,6 +75,7 @@ pub async fn serve(
     }
     let mut connection = Connection::new(&service, caller.unwrap_or_default(), input);
     connection.set_client_name(&name);
+    connection.dispatcher.sink_mut().version = version;
     connection.dispatcher.set_source(source_of(&stream));
     Box::new(Task { connection, stream, slot: slot.handle().clone() }).run().await
 }

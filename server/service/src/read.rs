@@ -53,7 +53,7 @@ pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
 pub use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
-pub(crate) use log::LogWait;
+pub(crate) use log::{LogQuery, LogWait};
 use page::Page;
 pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
@@ -98,7 +98,7 @@ pub enum Query {
     /// Reads one page of a log.
     Log(Box<LogRead>),
     /// Lists one page of the logs whose names are in this range.
-    Logs(KeyRange),
+    Logs(Box<LogQuery>),
     /// Builds the results of an applied transaction.
     Transaction(TxnRecord),
     /// Evaluates a native transaction without writes, and builds its results.
@@ -231,8 +231,9 @@ impl Query {
 
     /// Creates the query for a page of a log.
     pub(crate) fn log(mut read: LogRead) -> Query {
-        // Copy the name: a slice would keep the whole receive buffer alive while the read waits.
+        // Copy the names: a slice would keep the whole receive buffer alive while the read waits.
         read.log = Bytes::copy_from_slice(&read.log);
+        read.consumer = read.consumer.map(|(name, epoch)| (Bytes::copy_from_slice(&name), epoch));
         Query::Log(Box::new(read))
     }
 
@@ -338,8 +339,8 @@ impl View<'_> {
                 events.map(|it| Reply::of(it.into_page()))
             }
             Query::Log(read) => self.read_log(*read, &mut usage.budget)?,
-            Query::Logs(names) => {
-                Step::Done(Reply::Result(self.list_logs(&names, &mut usage.budget)))
+            Query::Logs(query) => {
+                Step::Done(Reply::Result(self.describe_logs(&query, &mut usage.budget)))
             }
             Query::Transaction(record) => {
                 self.transaction_results(&record, &mut usage.budget)?.map(Reply::of)

@@ -8,7 +8,8 @@ mod record;
 
 pub use key::{LOG_KEYS, log_key_range};
 pub(crate) use key::{
-    LogKey, LogKeys, Part, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
+    LogKey, LogKeys, MARKERS, MarkerQueue, Part, TASKS, TIMERS, first_name_key, horizon_key,
+    parse_queued, parse_task, parse_timer,
 };
 pub use record::LogRecord;
-pub(crate) use record::{Cursor, Head, Mark};
+pub(crate) use record::{Cursor, Head, Mark, SavedFingerprint};

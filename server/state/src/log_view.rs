@@ -5,18 +5,24 @@
 //! the progress of a paused delete.
 
 use bytes::Bytes;
-use protocol::{ConsumerStatus, CursorKind, KeyRange, LogStatus, record_position};
+use protocol::{
+    ConsumerStatus, CursorKind, Fingerprint, KeyRange, LogStatus, ProducerStatus, RetentionChange,
+    record_position,
+};
 
 use crate::hash::low_word;
 use crate::item::{Item, ItemRef, hash_key};
 use crate::keys::Keys;
-use crate::log_format::{Cursor, Head, LogKey, LogKeys, Mark};
+use crate::log_format::{
+    Cursor, Head, LOG_KEYS, LogKey, LogKeys, Mark, SavedFingerprint, horizon_key,
+};
 use crate::value::ValueRef;
 
 /// The resolution of the age limit, in milliseconds. A log is trimmed at most this often for its age.
 const AGE_STEP_MS: u64 = 1_000;
 
-/// A log that exists.
+/// A log, or the marker of one that does not [exist](LogView::exists). A marker reads as an empty
+/// log whose messages were all trimmed.
 #[derive(Clone)]
 pub struct LogView<'a> {
     keys: &'a Keys,
@@ -73,9 +79,15 @@ impl<'a> LogView<'a> {
         &self.name
     }
 
-    /// Returns the number that distinguishes the log from earlier ones with its name.
+    /// Returns false for the marker of a log that was deleted, or that consumers wait for.
+    pub fn exists(&self) -> bool {
+        !self.head.is_marker
+    }
+
+    /// Returns the number that distinguishes the log from earlier ones with its name, or 0 if it
+    /// does not exist.
     pub fn id(&self) -> u64 {
-        self.head.id
+        if self.exists() { self.head.id } else { 0 }
     }
 
     /// Returns whether an unfinished restore makes the log unavailable.
@@ -95,7 +107,50 @@ impl<'a> LogView<'a> {
 
     /// Returns the position of the last message that was ever appended, or 0.
     pub fn last(&self) -> u64 {
-        self.last_batch().map_or(self.head.deleted, |batch| batch.position)
+        let deleted = if self.head.is_inherited { 0 } else { self.head.deleted };
+        self.last_batch().map_or(deleted, |batch| batch.position)
+    }
+
+    /// Returns the position from which a reader gets only future messages.
+    pub fn end(&self) -> u64 {
+        self.last_batch().map_or(self.head.deleted, |batch| batch.position) + 1
+    }
+
+    /// Returns whether a deleted batch may have been stored at or after `time_ms`. If the time of
+    /// the last one is unknown, it is at most that of the first retained batch, or `now_ms`.
+    pub fn has_deleted_since(&self, time_ms: u64, now_ms: u64) -> bool {
+        let deleted_ms = match self.head.deleted_ms {
+            0 => self.batch_from(0).map_or(now_ms, |batch| batch.time_ms()),
+            known => known,
+        };
+        self.head.deleted > 0 && deleted_ms >= time_ms
+    }
+
+    /// Returns whether the consumer `name` was last opened in `epoch`, and has not been fenced since.
+    pub fn has_consumer_epoch(&self, name: &[u8], epoch: u64) -> bool {
+        let item = self.keys.item(&self.log().cursor(CursorKind::Consumer, name));
+        epoch != 0
+            && item.and_then(|it| Cursor::decode(inline(it))).is_some_and(|it| it.epoch == epoch)
+    }
+
+    /// Iterates over the named producers whose names are in a range.
+    pub fn producers(&self, names: &KeyRange) -> impl Iterator<Item = ProducerStatus> {
+        let cursors = self.cursors(CursorKind::Producer, &names.start);
+        cursors.take_while(|(name, _)| names.contains(name)).map(|(name, cursor)| {
+            let item = self.keys.item(&self.log().fingerprint(&name));
+            let saved = item.and_then(|item| SavedFingerprint::decode(inline(item)));
+            let fingerprint = saved.filter(|it| it.count == cursor.progress).map(|it| {
+                Fingerprint { checksum: it.checksum, source: Bytes::copy_from_slice(it.source) }
+            });
+            ProducerStatus { name, count: cursor.progress, fingerprint }
+        })
+    }
+
+    /// Returns the status that the log would have after a change of its retention at `now_ms`.
+    pub fn preview(mut self, change: RetentionChange, now_ms: u64) -> LogStatus {
+        self.head.retention = change.applied_to(self.head.retention);
+        self.head = self.head_from(self.retained_from(now_ms));
+        self.status()
     }
 
     /// Returns the key of the batch at `position`.
@@ -121,11 +176,10 @@ impl<'a> LogView<'a> {
     /// Returns the log's extent, retention and consumers.
     pub fn status(&self) -> LogStatus {
         let first = self.batch_from(self.beginning());
-        let [start, end] = self.log().cursors(CursorKind::Consumer);
-        let consumers = self.keys.range(&start, Some(&end)).filter_map(|(key, item)| {
-            let position = Cursor::decode(inline(item))?.progress;
-            let name = Bytes::copy_from_slice(key.bytes().get(start.len()..)?);
-            Some(ConsumerStatus { name, position, lag: self.count_from(position) })
+        let consumers = self.cursors(CursorKind::Consumer, &[]).map(|(name, cursor)| {
+            let position = cursor.progress;
+            let (lag, has_missed) = (self.count_from(position), self.has_overtaken(position));
+            ConsumerStatus { name, position, lag, has_missed }
         });
         LogStatus {
             name: Bytes::copy_from_slice(&self.name),
@@ -147,6 +201,31 @@ impl<'a> LogView<'a> {
         // Position 0 stands for the oldest retained message.
         position > 0
             && (position <= self.head.deleted || self.batch_from(position).is_some_and(is_trimmed))
+    }
+
+    /// Iterates over the named cursors of one kind, from the name `first` on.
+    pub(crate) fn cursors(
+        &self,
+        kind: CursorKind,
+        first: &[u8],
+    ) -> impl Iterator<Item = (Bytes, Cursor)> + use<'a> {
+        let [mut start, end] = self.log().cursors(kind);
+        let name_offset = start.len();
+        start.extend_from_slice(first);
+        self.keys.range(&start, Some(&end)).filter_map(move |(key, item)| {
+            let name = Bytes::copy_from_slice(key.bytes().get(name_offset..)?);
+            Some((name, Cursor::decode(inline(item))?))
+        })
+    }
+
+    /// Returns the head that marks all batches below `position` as deleted.
+    pub(crate) fn head_from(&self, position: u64) -> Head {
+        self.batch_below(position).map_or(self.head, |batch| Head {
+            deleted: batch.position,
+            deleted_ms: batch.time_ms(),
+            is_inherited: false,
+            ..self.head
+        })
     }
 
     pub(crate) fn batch_from(&self, position: u64) -> Option<BatchRef<'a>> {
@@ -171,7 +250,8 @@ impl<'a> LogView<'a> {
         self.keys.count(&self.log().batch(position), Some(&self.log().head())) / 2
     }
 
-    pub(crate) fn count_cursors(&self, kind: CursorKind) -> u64 {
+    /// Counts the named cursors of one kind.
+    pub fn count_cursors(&self, kind: CursorKind) -> u64 {
         let [start, end] = self.log().cursors(kind);
         self.keys.count(&start, Some(&end))
     }
@@ -186,7 +266,7 @@ impl<'a> LogView<'a> {
         if !self.fits_from(&first, &self.last_batch()?) {
             return Some(0);
         }
-        let due_ms = first.mark.time_ms.checked_add(retention.age_ms)?;
+        let due_ms = self.age_start_ms(&first).checked_add(retention.age_ms)?;
         due_ms.checked_next_multiple_of(AGE_STEP_MS).filter(|_| retention.age_ms > 0)
     }
 
@@ -195,10 +275,17 @@ impl<'a> LogView<'a> {
         let (Some(last), age_ms) = (self.last_batch(), self.head.retention.age_ms) else {
             return 0;
         };
-        let is_young =
-            |it: &BatchRef<'_>| age_ms == 0 || it.mark.time_ms.saturating_add(age_ms) > now_ms;
+        let is_young = |it: &BatchRef<'_>| {
+            age_ms == 0 || self.age_start_ms(it).saturating_add(age_ms) > now_ms
+        };
         let kept = self.first_where(|batch| is_young(batch) && self.fits_from(batch, &last));
         kept.map_or(last.position + 1, |batch| batch.position)
+    }
+
+    /// Returns the time from which the age of a batch counts. A restore must not bring back messages
+    /// only for retention to discard them.
+    fn age_start_ms(&self, batch: &BatchRef<'_>) -> u64 {
+        batch.mark.time_ms.max(self.head.restored_ms)
     }
 
     /// Returns whether the size limit allows the batches from `first` to `last`.
@@ -239,7 +326,7 @@ impl<'a> LogView<'a> {
 }
 
 /// Returns the keys that change when a log gets a message from `position` on, or is created, deleted
-/// or trimmed.
+/// or trimmed, or has a consumer fenced.
 pub fn log_tail_keys(name: &[u8], position: u64) -> KeyRange {
     let log = LogKeys(name);
     KeyRange::between(log.batch(position).to_vec(), [&log.head()[..], &[0]].concat())
@@ -249,6 +336,12 @@ pub fn log_tail_keys(name: &[u8], position: u64) -> KeyRange {
 /// shown.
 pub fn log_name_id(name: &[u8]) -> String {
     format!("{:012x}", low_word(hash_key(name).finish()) >> 16)
+}
+
+/// See [`State::log_horizon`](crate::State::log_horizon).
+pub(crate) fn log_horizon(keys: &Keys) -> u64 {
+    let value = keys.item(LOG_KEYS).and_then(|_| keys.item(&horizon_key())).map(inline);
+    value.and_then(|it| it.try_into().ok()).map_or(0, u64::from_le_bytes)
 }
 
 /// Returns an inline value. Any other value counts as empty, and so as malformed.

@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use crate::item::INLINE_BYTES_MAX;
-use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL, RELEASE_0_2_LEVEL};
+use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, RELEASE_0_2_LEVEL};
 use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use engine::bytes_reader::{Cursor, length_u32};
 
@@ -253,7 +253,7 @@ impl<'a> Operations<'a> {
             (branches, kind_max) = (branches + u32::from(kind == IF), kind.max(kind_max));
         }
         match kind_max {
-            LOG.. => LOG_LEVEL,
+            LOG.. => self.log_level(),
             APPEND => APPEND_LEVEL,
             LEASE_CONDITION.. => LEASE_LEVEL,
             _ if branches > protocol::TRANSACTION_BRANCHES_MAX => LEASE_LEVEL,

@@ -35,7 +35,7 @@ use crate::store::{Edit, RevisionError, Store};
 
 mod log;
 
-pub(crate) use log::repeated_advance;
+pub(crate) use log::{advanced_cursor, repeated_advance};
 
 /// A transaction with this many operations costs about as much as a put, which spends no budget.
 const FREE_OPERATIONS: u64 = 2;

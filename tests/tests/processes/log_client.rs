@@ -148,6 +148,172 @@ fn unnamed_producer_does_not_create_its_deleted_log_again() {
     });
 }
 
+/// Regression: a named producer skipped the start of another input, because only counts were compared.
+#[test]
+fn named_producer_resumes_only_on_its_own_input() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        let open = async || log.producer(ProducerOptions::new().named("p")).await.unwrap();
+        for input in [&["a", "b"][..], &["a", "b", "c"]] {
+            let producer = open().await;
+            for row in producer.resume(input).unwrap() {
+                producer.send_from(row, format!("after {row}").as_bytes()).await.unwrap();
+                producer.flush().await.unwrap();
+            }
+        }
+        let producer = open().await;
+        assert_eq!(
+            (producer.has_fingerprint(), producer.resumed_source()),
+            (true, &b"after c"[..])
+        );
+        for other in [&["a", "b"][..], &["a", "x", "c", "d"], &["ab", "", "c"]] {
+            assert_eq!(code(producer.resume(other)), ErrorCode::ConditionFailed, "{other:?}");
+        }
+        assert_eq!(stored(&log).await, ["a", "b", "c"]);
+        let listed = log.producers().await.unwrap();
+        assert_eq!(
+            listed.iter().map(|it| (&it.name[..], it.count)).collect::<Vec<_>>(),
+            [(&b"p"[..], 3)]
+        );
+    });
+}
+
+#[test]
+fn producer_without_a_fingerprint_adopts_that_of_its_input() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        let (kind, name) = (CursorKind::Producer, Bytes::from("p"));
+        let (epoch, _) =
+            log.write(vec![LogAction::Open { kind, name: name.clone() }]).await.unwrap();
+        log.write(vec![LogAction::Advance { kind, name, epoch, sequence: 0, progress: 1 }])
+            .await
+            .unwrap();
+        let open = async || log.producer(ProducerOptions::new().named("p")).await.unwrap();
+        let producer = open().await;
+        assert!(!producer.has_fingerprint());
+        producer.send(producer.resume(["a", "b"]).unwrap().next().unwrap()).await.unwrap();
+        producer.close().await.unwrap();
+        let producer = open().await;
+        assert_eq!(code(producer.resume(["x", "b"])), ErrorCode::ConditionFailed);
+        assert_eq!(producer.resume(["a", "b", "c"]).unwrap().next(), Some("c"));
+    });
+}
+
+/// Regression: nothing waited for the messages of an open producer, or reported those of a dropped one.
+#[test]
+fn closing_the_client_stores_all_messages_or_reports_their_number() {
+    run(async {
+        let cluster = one_node();
+        let (client, log) = new_log(&cluster).await;
+        let open = log.producer(ProducerOptions::new()).await.unwrap();
+        let failing = ProducerOptions::new().require(Condition::holds("lock", 1));
+        let dropped = client.log("other").producer(failing).await.unwrap();
+        for _ in 0..1_000 {
+            open.send("a").await.unwrap();
+        }
+        dropped.send("lost").await.unwrap();
+        drop(dropped);
+        let error = client.clone().close().await.unwrap_err();
+        assert!(matches!(error, Error::Unsent { messages: 1, .. }), "{error}");
+        assert_eq!(log.status().await.unwrap().unwrap().messages, 1_000);
+        assert_eq!(
+            (error.code(), code(open.send("late").await)),
+            (ErrorCode::NotHolder, ErrorCode::ShuttingDown)
+        );
+        client.close().await.unwrap();
+    });
+}
+
+/// Regression: a quota or a disk that was full for a moment ended the producer.
+#[test]
+fn producer_waits_for_space_until_its_timeout() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        let message = |index: u8| vec![index; 300_000];
+        let producer = log.producer(ProducerOptions::new()).await.unwrap();
+        let hasty = ProducerOptions::new().timeout(Duration::from_millis(500));
+        let hasty = log.producer(hasty).await.unwrap();
+        let scope = protocol::QuotaScope::Prefix("log".into());
+        let quota =
+            protocol::Quota { scope: scope.clone(), keys_max: None, bytes_max: Some(100_000) };
+        let mut admin =
+            client::BulkClient::new(&cluster.endpoints(), client::ClientOptions::default());
+        admin.set_quota(quota).await.unwrap();
+        let mut receipts = Vec::new();
+        for index in 0..6 {
+            receipts.push(producer.send(message(index)).await.unwrap());
+        }
+        hasty.send(message(9)).await.unwrap();
+        let error = hasty.flush().await.unwrap_err();
+        assert!(error.is_quota_exceeded() && error.certainty() == Certainty::NotDone, "{error}");
+        assert!(poll_once(&mut receipts[0]).is_none());
+        admin.remove_quota(scope).await.unwrap();
+        producer.close().await.unwrap();
+        assert!(stored(&log).await.into_iter().eq((0..6).map(message)));
+    });
+}
+
+/// Regression: the end was fixed only by the first read, and until then the position meant the beginning.
+#[test]
+fn reader_from_the_end_gets_every_later_message() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        let end = log.append(["old"]).await.unwrap().end;
+        let (mut eager, mut opened) =
+            (log.reader(LogStart::End), log.open_reader(LogStart::End).await.unwrap());
+        assert_eq!(opened.position(), end);
+        let unresolved = LogStart::Position(eager.position());
+        assert_eq!(code(log.reader(unresolved).try_next().await), ErrorCode::FutureRevision);
+        log.append(["reply"]).await.unwrap();
+        for reader in [&mut eager, &mut opened] {
+            assert_eq!(values(&drain(reader).await), ["reply"]);
+        }
+    });
+}
+
+#[test]
+fn consumer_commits_a_part_of_its_messages_but_never_more() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        log.append(["old"]).await.unwrap();
+        let mut consumer = log.consumer_from("c", LogStart::End).await.unwrap();
+        let positions = log.append(["a", "b"]).await.unwrap();
+        assert_eq!(code(consumer.commit_position(positions.end).await), ErrorCode::BadRequest);
+        assert_eq!(values(&consumer.next().await.unwrap()), ["a", "b"]);
+        poll_once(consumer.commit_position(positions.start));
+        consumer.commit_position(positions.start + 1).await.unwrap();
+        let mut successor = log.consumer_from("c", LogStart::End).await.unwrap();
+        assert_eq!(values(&successor.next().await.unwrap()), ["b"]);
+        assert_eq!(code(consumer.next().await), ErrorCode::Fenced);
+    });
+}
+
+/// Regression: only the text distinguished a concurrent writer from a failed condition on a key.
+#[test]
+fn failed_append_gives_the_last_position_only_if_that_differs() {
+    run(async {
+        let cluster = one_node();
+        let (_, log) = new_log(&cluster).await;
+        let last = log.append(["a"]).await.unwrap().start;
+        for (after, expected) in [(0, Some(last)), (last, None)] {
+            let never = Operation::Require(Condition::exists("missing"));
+            let error = log
+                .append_with(["b"], AppendOptions::new().after(after).with(never))
+                .await
+                .unwrap_err();
+            assert_eq!(
+                (error.code(), error.last_position()),
+                (ErrorCode::ConditionFailed, expected)
+            );
+        }
+    });
+}
+
 #[test]
 fn end_of_the_runtime_fails_receipts() {
     let cluster = one_node();

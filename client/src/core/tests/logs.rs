@@ -22,7 +22,13 @@ fn produce() -> LogRequest {
 }
 
 fn read(wait: bool) -> LogRequest {
-    LogRequest::Read(LogRead { log: "log".into(), id: 0, start: LogStart::Beginning, wait })
+    LogRequest::Read(LogRead {
+        log: "log".into(),
+        id: 0,
+        start: LogStart::Beginning,
+        wait,
+        consumer: None,
+    })
 }
 
 impl World {
@@ -120,7 +126,7 @@ fn only_a_write_that_stores_nothing_may_use_the_reserve_for_deletes() {
 #[test]
 fn older_node_gets_no_request_for_a_log() {
     let mut world = World::new(&["a:1"]);
-    world.version = LogRequest::SINCE - 1;
+    world.version = 9;
     let ticket = world.call_log(read(false), None);
     world.welcome("a:1", 1, None);
     assert_eq!(world.result(ticket).unwrap_err().code(), ErrorCode::UnsupportedVersion);

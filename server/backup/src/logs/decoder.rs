@@ -58,7 +58,7 @@ impl LogDecoder {
             (LogRecord::Mark { position, time_ms }, Some((at, bytes)), _) if at == position => {
                 Part::Batch(StoredBatch { position, time_ms, bytes })
             }
-            (LogRecord::Head { deleted, floor, retention, is_restoring }, None, false) => {
+            (LogRecord::Head { deleted, floor, retention, is_restoring, .. }, None, false) => {
                 self.has_head = true;
                 Part::Head(Head { deleted, floor, retention, is_restoring })
             }

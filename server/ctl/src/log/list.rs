@@ -81,7 +81,7 @@ fn log_row(log: &LogStatus) -> Vec<String> {
 }
 
 fn consumer_rows(log: &LogStatus) -> impl Iterator<Item = Vec<String>> {
-    log.consumers.iter().map(|ConsumerStatus { name, position, lag }| {
+    log.consumers.iter().map(|ConsumerStatus { name, position, lag, .. }| {
         vec![escaped(&log.name), escaped(name), position.to_string(), lag.to_string()]
     })
 }

@@ -176,9 +176,18 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             |is_full| self.capacity.admit(&cx, (&self.memory, is_full), command, need);
         let rejection = self.proposer.rejection(&cx, command.len(), check_level, check_growth);
         let is_new_leader = self.applier.applied().term != cx.raft.term();
-        rejection
+        // Only a write of a log has this level, so other commands are not decoded for the check.
+        let decoded =
+            (level >= state::LOG_LEVEL).then(|| state::open_command(command).ok()).flatten();
+        let advance = decoded.and_then(|it| cx.state.read().cursor_advance(it.operations()));
+        let rejection = rejection
             .or_else(|| self.proposer.append_rejection(command, is_new_leader, &self.clock))
-            .or_else(|| self.quotas.admit(&cx, command))
+            .or_else(|| self.cursor_order.rejection(advance?))
+            .or_else(|| self.quotas.admit(&cx, command));
+        if let (Some(advance), None) = (advance, &rejection) {
+            self.cursor_order.record(advance, self.applier.applied().index, cx.raft.last_index());
+        }
+        rejection
     }
 
     /// Adds an admitted command to the entry being built, and proposes entries as they fill up.

@@ -22,7 +22,7 @@ use crate::authenticator::{
     Caller, authentication_required, permissions_changed, users_not_loaded,
 };
 use crate::jwt::JwtLogin;
-use crate::read::Query;
+use crate::read::{LogQuery, Query};
 use crate::service::Service;
 
 pub(crate) mod restoring;
@@ -337,6 +337,24 @@ impl Authorizer {
         self.check(&Permission::key(Verb::Read, name))
     }
 
+    fn check_log_query(&self, query: &LogQuery) -> Result<(), Error> {
+        match query {
+            LogQuery::List(names) => {
+                // Every name is below the logs' own keys, where a permission for all keys may end.
+                let end = names.end.as_deref().map_or(LOG_KEYS, |end| end.min(LOG_KEYS));
+                let start = names.start.as_ref().max(&[0][..]);
+                self.check(&Permission::keys(Verb::Read, start, Some(end)))
+            }
+            // A producer reads its own fingerprint, and needs no permission to read messages.
+            LogQuery::Producers { log, .. } if self.permits(&Permission::key(Verb::Write, log)) => {
+                Ok(())
+            }
+            LogQuery::Producers { log, .. } | LogQuery::Preview { log, .. } => {
+                self.check(&Permission::key(Verb::Read, log))
+            }
+        }
+    }
+
     /// Checks that the client may run `query`.
     pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
         self.check_restored_for_query(query)?;
@@ -350,15 +368,7 @@ impl Authorizer {
             }
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
             Query::Log(read) => self.check_log_read(&read.log),
-            Query::Logs(names) => {
-                // Every name is below the logs' own keys, where a permission for all keys may end.
-                let end = names.end.as_deref().map_or(LOG_KEYS, |end| end.min(LOG_KEYS));
-                self.check(&Permission::keys(
-                    Verb::Read,
-                    names.start.as_ref().max(&[0][..]),
-                    Some(end),
-                ))
-            }
+            Query::Logs(query) => self.check_log_query(query),
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),

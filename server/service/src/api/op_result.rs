@@ -1,7 +1,8 @@
 //! The results of operations, including those that the native protocol cannot express.
 
 use protocol::{
-    BulkResponse, Item, LogResponse, LogStatus, OperationResult, RangeItem, Response, StoredBatch,
+    BulkResponse, Item, LogResponse, LogStatus, OperationResult, ProducerStatus, RangeItem,
+    Response, StoredBatch,
 };
 
 use crate::api::kv::KvResult;
@@ -56,6 +57,9 @@ impl OpResult {
             }
             OpResult::Log(LogResponse::List { logs, .. }) => {
                 OVERHEAD_BYTES + logs.iter().map(LogStatus::encoded_bytes).sum::<usize>()
+            }
+            OpResult::Log(LogResponse::Producers { producers, .. }) => {
+                OVERHEAD_BYTES + producers.iter().map(ProducerStatus::encoded_bytes).sum::<usize>()
             }
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,

@@ -7,7 +7,7 @@ use protocol::{
 };
 use raft::Micros;
 use replica::{Answer, LatencyBreakdown, ReplyTo};
-use state::{Outcome, TreeOutcome};
+use state::{AbortReason, Outcome, TreeOutcome};
 
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot, Waiter};
@@ -18,7 +18,7 @@ use crate::api::sink::ReplySink;
 use crate::authenticator::permissions_changed;
 use crate::clients::Closing;
 use crate::limits::counters::Requests;
-use crate::read::{KvQuery, Query, TxnRecord};
+use crate::read::{KvQuery, Query, TxnRecord, abort_error};
 use crate::service::shutting_down;
 use crate::write::reply_for;
 
@@ -72,6 +72,9 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Some(Slot::Transaction { pending, operations, .. }) => {
                 self.complete_transaction(pending.since(to.since), operations, answer);
+            }
+            Some(Slot::AppendAfter { pending, log }) => {
+                self.complete_append_after(pending.since(to.since), &log, answer);
             }
             Some(Slot::Quota { pending, change }) => {
                 self.complete_quota(pending.since(to.since), &change, answer);
@@ -152,6 +155,23 @@ impl<S: ReplySink> Dispatcher<S> {
             other => unreachable!("{other:?} answers a request that is not a read"),
         };
         self.reply(pending, &response);
+    }
+
+    /// Adds the log's last position to the error of an append that required another one.
+    fn complete_append_after(&mut self, pending: PendingRequest, log: &[u8], answer: Answer) {
+        let Answer::Outcome(Outcome::TransactionUndone {
+            why: why @ AbortReason::LogChanged, ..
+        }) = answer
+        else {
+            return self.complete(pending, answer);
+        };
+        let last = self.service.replica.read_state().log(log).map_or(0, |log| log.last());
+        let error = abort_error(0, why);
+        let message = format!("{}; it is {last}", error.message);
+        self.reply(
+            pending,
+            &Response::Error(Error { message, last_position: Some(last), ..error }),
+        );
     }
 
     fn complete_log_write(&mut self, pending: PendingRequest, revision: u64, number: u64) {

@@ -21,7 +21,8 @@ use crate::clients::Closing;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
 use crate::write::{
-    KvPlan, Plan, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history, plan_kv, plan_log,
+    KvPlan, Plan, compared_log, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history,
+    plan_kv, plan_log,
 };
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -89,9 +90,21 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         let admitted = self.admit(!matches!(request, LogRequest::Write(_)));
         let valid = admitted.and_then(|()| request.validate(&self.service.limits));
-        match valid.and_then(|()| plan_log(request, &self.authorizer, &mut self.commands)) {
-            Ok(plan) => self.execute(pending, if_not_leader, plan),
-            Err(error) => self.reject(pending, error),
+        let compared = compared_log(&request);
+        match (
+            valid.and_then(|()| plan_log(request, &self.authorizer, &mut self.commands)),
+            compared,
+        ) {
+            (Ok(Plan::Write { room, level, .. }), Some(log)) => {
+                let (command, level) = self.take_command(level);
+                let (reply_to, party) =
+                    (self.register(Slot::AppendAfter { pending, log }), self.party);
+                let proposal =
+                    Proposal { reply_to, if_not_leader, command, room, wait: None, level, party };
+                self.inputs.push(Input::Propose(proposal));
+            }
+            (Ok(plan), _) => self.execute(pending, if_not_leader, plan),
+            (Err(error), _) => self.reject(pending, error),
         }
     }
 

@@ -67,6 +67,8 @@ pub(super) enum Slot {
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
     Transaction { pending: PendingRequest, operations: Arc<[Operation]>, is_read_only: bool },
+    /// An append that requires a last position of `log`.
+    AppendAfter { pending: PendingRequest, log: Box<[u8]> },
     /// A key-value write. `query` is set unless the outcome is the result.
     KvWrite { pending: PendingRequest, query: Option<Box<KvQuery>> },
     /// A request that this node denied with possibly stale permissions. The node first catches up
@@ -371,6 +373,7 @@ impl Slot {
             | Slot::KvWrite { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Quota { pending, .. }
+            | Slot::AppendAfter { pending, .. }
             | Slot::Lease { pending, .. }
             | Slot::Znode { pending, .. }
             | Slot::Fetch { waiter: Waiter::Request(pending), .. } => Some(*pending),
@@ -392,6 +395,7 @@ impl Slot {
             | Slot::One(_)
             | Slot::Transaction { .. }
             | Slot::Quota { .. }
+            | Slot::AppendAfter { .. }
             | Slot::Lease { .. }
             | Slot::Znode { .. }
             | Slot::KvWrite { .. }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use protocol::{
-    EventsReply, ItemRef, RangeReply, Response, StreamResponse, encode_get_reply, frame, kind,
+    EventsReply, ItemRef, PROTOCOL_VERSION, RangeReply, Response, StreamResponse, encode_get_reply,
+    frame, kind,
 };
 
 use super::renewals::Renewals;
@@ -26,6 +27,8 @@ pub struct Frames {
     pub(super) peak: BufferPeak,
     /// The connection's sessions, which it learns from the replies.
     pub(super) renewals: Renewals,
+    /// The connection's protocol version, unless it is the newest one.
+    pub(super) version: Option<u16>,
 }
 
 impl ReplySink for Frames {
@@ -36,7 +39,8 @@ impl ReplySink for Frames {
 
     fn value(&mut self, request_id: u64, value: OpResult) {
         if let OpResult::Log(response) = value {
-            return response.encode_into(request_id, &mut self.output);
+            let version = self.version.unwrap_or(PROTOCOL_VERSION);
+            return response.encode_for(version, request_id, &mut self.output);
         }
         let OpResult::Bulk(response) = value else {
             unreachable!("no other operation of the native protocol yields a value");

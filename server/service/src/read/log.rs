@@ -1,12 +1,16 @@
 //! Reads and lists logs.
 
-use protocol::{Error, ErrorCode, KeyRange, LogPage, LogRead, LogResponse, LogStart, StoredBatch};
+use bytes::Bytes;
+use protocol::{
+    Error, ErrorCode, KeyRange, LogPage, LogRead, LogResponse, LogStart, RetentionChange,
+    StoredBatch,
+};
 use state::mutant::{self, Mutant};
-use state::{ApplyBudget, LogView, log_tail_keys};
+use state::{AbortReason, ApplyBudget, LogView, RELEASE_0_2_LEVEL, log_tail_keys};
 
-use super::errors::restoring_error;
+use super::errors::{abort_error, restoring_error};
 use super::fetch::{Fetch, Partial};
-use super::log_page::{UnfinishedPage, missed};
+use super::log_page::{UnfinishedPage, missed, missed_forgotten, missed_since};
 use super::page::Page;
 use super::{Reply, STEP_COST_MAX, Step, View};
 use crate::api::op_result::OpResult;
@@ -25,6 +29,27 @@ pub(crate) struct LogWait {
     pub(crate) read: LogRead,
 }
 
+/// A query that describes logs without reading their messages.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LogQuery {
+    /// One page of the logs whose names are in a range.
+    List(KeyRange),
+    /// One page of a log's named producers.
+    Producers {
+        /// The log's name.
+        log: Bytes,
+        /// The names of the producers.
+        names: KeyRange,
+    },
+    /// A log's status after a change of its retention.
+    Preview {
+        /// The log's name.
+        log: Bytes,
+        /// The change, which is not applied.
+        change: RetentionChange,
+    },
+}
+
 impl View<'_> {
     /// Reads one page of a log.
     pub(super) fn read_log(
@@ -32,7 +57,7 @@ impl View<'_> {
         read: LogRead,
         budget: &mut ApplyBudget,
     ) -> Result<Step<Reply>, Error> {
-        let log = self.state.log(&read.log);
+        let log = self.state.log_or_marker(&read.log);
         let (id, beginning) = log.as_ref().map_or((0, 1), |log| (log.id(), log.beginning()));
         let start = self.start_of(&read, log.as_ref())?;
         let mut page = LogPage { id, start, next: start, more: false, batches: Vec::new() };
@@ -68,8 +93,24 @@ impl View<'_> {
         })
     }
 
-    /// Lists one page of the logs whose names are in a range.
-    pub(super) fn list_logs(&self, names: &KeyRange, budget: &mut ApplyBudget) -> OpResult {
+    pub(super) fn describe_logs(&self, query: &LogQuery, budget: &mut ApplyBudget) -> OpResult {
+        OpResult::Log(match query {
+            LogQuery::List(names) => self.list_logs(names, budget),
+            LogQuery::Producers { log, names } => {
+                let log = self.state.log(log);
+                let mut all = log.iter().flat_map(|log| log.producers(names));
+                let producers: Vec<_> = all.by_ref().take(STEP_COST_MAX / STATUS_COST).collect();
+                budget.spend((producers.len() * STATUS_COST) as u64);
+                LogResponse::Producers { producers, more: all.next().is_some() }
+            }
+            LogQuery::Preview { log, change } => {
+                let status = self.state.log(log).map(|log| log.preview(*change, self.now_ms));
+                LogResponse::List { logs: status.into_iter().collect(), more: false }
+            }
+        })
+    }
+
+    fn list_logs(&self, names: &KeyRange, budget: &mut ApplyBudget) -> LogResponse {
         let (mut logs, mut bytes, mut cost) = (Vec::new(), 0, 0);
         let mut views = self.state.logs(&names.start, names.end.as_deref()).peekable();
         while let Some(view) = views.next_if(|_| bytes < LIST_BYTES_MAX && cost < STEP_COST_MAX) {
@@ -79,7 +120,7 @@ impl View<'_> {
             logs.push(status);
         }
         budget.spend(cost as u64);
-        OpResult::Log(LogResponse::List { logs, more: views.peek().is_some() })
+        LogResponse::List { logs, more: views.peek().is_some() }
     }
 
     /// Returns the position at which a read starts, or why the reader cannot continue there.
@@ -94,14 +135,25 @@ impl View<'_> {
         if log.is_some_and(LogView::is_restoring) {
             return Err(restoring_error());
         }
-        let end = || log.map_or(0, LogView::last) + 1;
+        if let Some((name, epoch)) = &read.consumer
+            && !log.is_some_and(|log| log.has_consumer_epoch(name, *epoch))
+        {
+            return Err(abort_error(0, AbortReason::Fenced));
+        }
+        let end = || log.map_or(1, LogView::end);
         let beginning = log.map_or(1, LogView::beginning);
         let position = match read.start {
             LogStart::Beginning | LogStart::Position(0) => return Ok(beginning),
             LogStart::End => return Ok(end()),
             LogStart::Time(time_ms) => {
+                // The head has the time of a deleted batch only from this feature level on.
+                if self.state.level() >= RELEASE_0_2_LEVEL
+                    && log.is_some_and(|log| log.has_deleted_since(time_ms, self.now_ms))
+                {
+                    return Err(missed_since(&read.log, beginning));
+                }
                 let batch = log.and_then(|log| log.batch_since(time_ms));
-                return Ok(batch.map_or_else(end, |batch| batch.first().max(beginning)));
+                return Ok(batch.map_or_else(end, |batch| batch.first()));
             }
             LogStart::Position(position) => position,
         };
@@ -119,6 +171,19 @@ impl View<'_> {
         {
             return Err(missed(&read.log, position, beginning));
         }
+        if self.may_be_of_forgotten_log(position, log) {
+            return Err(missed_forgotten(&read.log, position));
+        }
         Ok(position)
+    }
+
+    /// Returns whether `position` may belong to a deleted log whose marker has been evicted. A log
+    /// that has discarded nothing gives its readers no position between 1 and its first message.
+    fn may_be_of_forgotten_log(&self, position: u64, log: Option<&LogView<'_>>) -> bool {
+        let precedes = |log: &LogView<'_>| {
+            log.beginning() == 1
+                && log.batches_from(0).next().is_none_or(|it| position < it.first())
+        };
+        position > 1 && position <= self.state.log_horizon() && log.is_none_or(precedes)
     }
 }

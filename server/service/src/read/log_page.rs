@@ -33,7 +33,10 @@ impl UnfinishedPage {
             let first =
                 batch.seek((*position, *time_ms), (page.start, time_ms_min)).unwrap_or(*position);
             if first < beginning {
-                return Err(missed(&log, page.start, beginning));
+                return Err(match time_ms_min {
+                    0 => missed(&log, page.start, beginning),
+                    _ => missed_since(&log, beginning),
+                });
             }
             page.start = first;
         }
@@ -44,7 +47,24 @@ impl UnfinishedPage {
 pub(super) fn missed(log: &[u8], position: u64, beginning: u64) -> Error {
     let message = format!(
         "the reader of log `{}` is at position {position}, but the messages below position \
-         {beginning} have been trimmed",
+         {beginning} have been trimmed, or deleted with the log",
+        String::from_utf8_lossy(log)
+    );
+    Error::not_done(ErrorCode::MessagesMissed, message)
+}
+
+pub(super) fn missed_since(log: &[u8], beginning: u64) -> Error {
+    let message = format!(
+        "log `{}` has discarded messages that were stored after the reader's start time; it \
+         retains those from position {beginning} on",
+        String::from_utf8_lossy(log)
+    );
+    Error::not_done(ErrorCode::MessagesMissed, message)
+}
+
+pub(super) fn missed_forgotten(log: &[u8], position: u64) -> Error {
+    let message = format!(
+        "position {position} is older than log `{}`, and may belong to a deleted log of that name",
         String::from_utf8_lossy(log)
     );
     Error::not_done(ErrorCode::MessagesMissed, message)

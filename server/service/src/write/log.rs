@@ -10,7 +10,7 @@ use state::{CommandRef, encode_log_write};
 use super::reserved_keys::hide_in_operations;
 use super::{CommandWriter, Plan, plan_write};
 use crate::access::authorizer::Authorizer;
-use crate::read::Query;
+use crate::read::{LogQuery, Query};
 
 /// Decides how to execute a valid request. For a write, checks its batches and the permissions, and
 /// encodes its command into `bytes`.
@@ -24,7 +24,13 @@ pub(crate) fn plan_log(
             return plan_log_write(write, &mut CommandWriter { authorizer, bytes });
         }
         LogRequest::Read(read) => Query::log(read),
-        LogRequest::List(names) => Query::Logs(names),
+        LogRequest::List(names) => Query::Logs(Box::new(LogQuery::List(names))),
+        LogRequest::Producers { log, names } => {
+            Query::Logs(Box::new(LogQuery::Producers { log, names }))
+        }
+        LogRequest::Preview { log, change } => {
+            Query::Logs(Box::new(LogQuery::Preview { log, change }))
+        }
         _ => unreachable!("the protocol crate of this release has no other request for logs"),
     };
     Ok(Plan::Read(query, Consistency::Linearizable))
@@ -58,4 +64,13 @@ fn check_batch(operation: &LogOperation) -> Result<(), Error> {
     let message =
         format!("malformed batch for log `{}`: {problem}", String::from_utf8_lossy(&operation.log));
     Err(Error::not_done(ErrorCode::BadRequest, message))
+}
+
+/// Returns the log whose last position a write requires, if there is exactly one.
+pub(crate) fn compared_log(request: &LogRequest) -> Option<Box<[u8]>> {
+    let LogRequest::Write(write) = request else { return None };
+    let is_compared =
+        |it: &&LogOperation| matches!(it.action, LogAction::Append { last: Some(_), .. });
+    let mut compared = write.log_operations.iter().filter(is_compared);
+    compared.next().filter(|_| compared.next().is_none()).map(|it| it.log[..].into())
 }

@@ -62,7 +62,7 @@ fn append(cluster: &mut Cluster, log: &'static str, messages: &[&str]) -> u64 {
 }
 
 fn reading(log: &'static str, id: u64, start: LogStart, wait: bool) -> Op {
-    Op::Log(LogRequest::Read(LogRead { log: log.into(), id, start, wait }))
+    Op::Log(LogRequest::Read(LogRead { log: log.into(), id, start, wait, consumer: None }))
 }
 
 fn page_of(result: OpResult) -> LogPage {
@@ -121,7 +121,7 @@ fn reader_fails_exactly_if_a_trim_has_discarded_a_message_that_it_has_not_read()
         call(cluster, write("log", LogAction::Trim { before: positions[kept] })).unwrap();
         let (trimmed, next) = (positions[kept - 1], Ok(Some(positions[kept])));
         assert_eq!(first(cluster, LogStart::Position(trimmed)), Err(ErrorCode::MessagesMissed));
-        for start in [LogStart::Position(trimmed + 1), LogStart::Beginning, LogStart::Time(0)] {
+        for start in [LogStart::Position(trimmed + 1), LogStart::Beginning] {
             assert_eq!(first(cluster, start), next);
         }
     }
@@ -138,6 +138,116 @@ fn reader_starts_at_a_time_within_a_merged_batch() {
     for start in [LogStart::Time(stored[3].1 + 1), LogStart::End] {
         assert_eq!(first(cluster, start), Ok(None));
     }
+}
+
+/// Regression: a read since a time succeeded although later messages had been trimmed.
+#[test]
+fn read_since_a_time_fails_exactly_if_a_later_message_was_discarded() {
+    let cluster = &mut Cluster::start(3);
+    let stored = merged(cluster);
+    for pair in stored.windows(2) {
+        let [(_, trimmed_ms), (kept, kept_ms)] = *pair else { unreachable!() };
+        call(cluster, write("log", LogAction::Trim { before: kept })).unwrap();
+        assert!(trimmed_ms < kept_ms);
+        assert_eq!(first(cluster, LogStart::Time(trimmed_ms)), Err(ErrorCode::MessagesMissed));
+        assert_eq!(first(cluster, LogStart::Time(trimmed_ms + 1)), Ok(Some(kept)));
+    }
+}
+
+/// Regression: a reader that resumed after its log was deleted and created again got no error.
+#[test]
+fn position_in_a_deleted_log_is_missed_also_after_its_marker_is_evicted() {
+    let cluster = &mut Cluster::start(3);
+    let unread = append(cluster, "log", &["a", "b", "c"]) + 2;
+    let untouched = append(cluster, "other", &["a"]);
+    call(cluster, write("log", LogAction::Delete)).unwrap();
+    assert_eq!(first(cluster, LogStart::Position(unread)), Err(ErrorCode::MessagesMissed));
+    assert_eq!(first(cluster, LogStart::Position(unread + 1)), Ok(None));
+    for round in 0..4 {
+        let mut churn = LogWrite::new("", []);
+        for index in 0..260 {
+            let Op::Log(LogRequest::Write(mut one)) = appending("", &["a"]) else { unreachable!() };
+            let actions = [one.log_operations.remove(0).action, LogAction::Delete];
+            churn
+                .log_operations
+                .extend(LogWrite::new(format!("{round}-{index}"), actions).log_operations);
+        }
+        call(cluster, Op::Log(LogRequest::Write(churn))).unwrap();
+    }
+    assert_eq!(first(cluster, LogStart::Position(unread)), Err(ErrorCode::MessagesMissed));
+    let new = append(cluster, "log", &["d"]);
+    assert_eq!(first(cluster, LogStart::Position(unread)), Err(ErrorCode::MessagesMissed));
+    for start in [LogStart::Beginning, LogStart::Position(1), LogStart::Position(new)] {
+        assert_eq!(first(cluster, start), Ok(Some(new)));
+    }
+    assert!(call(cluster, reading("other", 0, LogStart::Position(untouched), false)).is_ok());
+}
+
+/// Regression: a consumer that was moved or replaced kept waiting, and then got the next message.
+#[test]
+fn waiting_consumer_fails_as_soon_as_it_is_fenced() {
+    let cluster = &mut Cluster::start(3);
+    let end = append(cluster, "log", &["a"]) + 1;
+    let (kind, name) = (CursorKind::Consumer, Bytes::from("c"));
+    let open = |name: &Bytes| LogAction::Open { kind, name: name.clone() };
+    let opened = |cluster: &mut Cluster, name| {
+        let Ok(OpResult::Log(LogResponse::Written { revision, .. })) =
+            call(cluster, write("log", open(name)))
+        else {
+            panic!("the consumer opens")
+        };
+        revision
+    };
+    let (other, mut reader) = (Bytes::from("other"), Client::of(cluster, cluster.follower()));
+    let other_epoch = opened(cluster, &other);
+    let forget = LogAction::Forget { kind, name: name.clone(), epoch: 0 };
+    let fences = [open(&name), LogAction::Move { name: name.clone(), position: 0 }, forget];
+    for (sequence, fence) in (0..).zip(fences) {
+        let (consumer, start) =
+            (Some((name.clone(), opened(cluster, &name))), LogStart::Position(end));
+        reader.submit(Op::Log(LogRequest::Read(LogRead {
+            log: "log".into(),
+            id: 0,
+            start,
+            wait: true,
+            consumer,
+        })));
+        reader.assert_silent(cluster, 50);
+        let commit = LogAction::Advance {
+            kind,
+            name: other.clone(),
+            epoch: other_epoch,
+            sequence,
+            progress: end,
+        };
+        call(cluster, write("log", commit)).unwrap();
+        reader.assert_silent(cluster, 50);
+        call(cluster, write("log", fence)).unwrap();
+        assert_eq!(result_of(reader.next(cluster)).unwrap_err().code, ErrorCode::Fenced);
+    }
+}
+
+/// Regression: a batch that had overtaken its predecessor was replicated before it was rejected.
+#[test]
+fn early_batch_is_rejected_without_an_entry() {
+    let cluster = &mut Cluster::start(3);
+    let (kind, name) = (CursorKind::Producer, Bytes::new());
+    let opened = call(cluster, write("log", LogAction::Open { kind, name: name.clone() }));
+    let Ok(OpResult::Log(LogResponse::Written { revision: epoch, .. })) = opened else {
+        panic!("{opened:?}")
+    };
+    let advance = |sequence| {
+        write("log", LogAction::Advance { kind, name: name.clone(), epoch, sequence, progress: 0 })
+    };
+    let mut client = Client::of(cluster, cluster.follower());
+    client.submit(advance(1));
+    let error = result_of(client.next(cluster)).unwrap_err();
+    assert!(
+        error.code == ErrorCode::TooManyRequests && error.message.contains("reached the leader"),
+        "{error}"
+    );
+    (0..5).for_each(|sequence| _ = client.submit(advance(sequence)));
+    (0..5).for_each(|_| _ = result_of(client.next(cluster)).unwrap());
 }
 
 #[test]

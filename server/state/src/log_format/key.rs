@@ -1,15 +1,18 @@
 //! The keys of logs.
 //!
 //! ```text
-//! LOG_KEYS                          the root, which exists while the range holds logs
+//! LOG_KEYS                          the root, which exists while the range is in use
 //! LOG_KEYS 1 time name              a timer: when retention must trim the log
 //! LOG_KEYS 2 name 0 position        a task: a group of small batches to merge
+//! LOG_KEYS 3 queue revision name    the place of a marker in its queue
+//! LOG_KEYS 4                        the horizon: the highest position of an evicted marker
 //! LOG_KEYS name 0 1 position        a batch
 //! LOG_KEYS name 0 1 position 0      its mark
 //! LOG_KEYS name 0 2                 the head
 //! LOG_KEYS name 0 3 name            a consumer
 //! LOG_KEYS name 0 4 name            a named producer
 //! LOG_KEYS name 0 5 epoch           a producer without a name
+//! LOG_KEYS name 0 6 name            the fingerprint of a named producer
 //! ```
 //!
 //! Numbers have 20 decimal digits. A name has no control character, so the key ranges of two logs
@@ -32,12 +35,16 @@ pub const LOG_KEYS: &[u8] = &{
 pub(crate) const TIMERS: u8 = 1;
 /// The byte that follows [`LOG_KEYS`] in a task.
 pub(crate) const TASKS: u8 = 2;
+/// The byte that follows [`LOG_KEYS`] in the queues of markers.
+pub(crate) const MARKERS: u8 = 3;
+const HORIZON: u8 = 4;
 
 const BATCHES: u8 = 1;
 const HEAD: u8 = 2;
 const CONSUMERS: u8 = 3;
 const PRODUCERS: u8 = 4;
 const UNNAMED_PRODUCERS: u8 = 5;
+const FINGERPRINTS: u8 = 6;
 
 /// A key of a log. It is allocated only for a long name.
 pub(crate) type LogKey = SmallVec<[u8; 128]>;
@@ -54,6 +61,29 @@ pub(crate) enum Part<'a> {
     Head,
     /// The name is empty for the common prefix of the producers without a name.
     Cursor(CursorKind, &'a [u8]),
+    Fingerprint(&'a [u8]),
+}
+
+/// The queue in which the marker of an absent log waits for its eviction. Each queue has its own
+/// limit, so that many short-lived logs do not evict a marker that a consumer needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum MarkerQueue {
+    /// The log was deleted, and has no consumers.
+    Deleted = 0,
+    /// The log was deleted with messages that a consumer had not read.
+    Missed = 1,
+    /// Consumers wait for the log to be created.
+    Awaited = 2,
+}
+
+impl MarkerQueue {
+    pub(crate) const ALL: [MarkerQueue; 3] =
+        [MarkerQueue::Deleted, MarkerQueue::Missed, MarkerQueue::Awaited];
+
+    /// Returns the bounds of the queue's keys.
+    pub(crate) fn bounds(self) -> [LogKey; 2] {
+        [self as u8, self as u8 + 1].map(|queue| joined(&[&[MARKERS, queue]]))
+    }
 }
 
 impl<'a> LogKeys<'a> {
@@ -68,6 +98,7 @@ impl<'a> LogKeys<'a> {
             [CONSUMERS, name @ ..] if is_log_name(name) => Part::Cursor(CursorKind::Consumer, name),
             [PRODUCERS, name @ ..] if is_log_name(name) => Part::Cursor(CursorKind::Producer, name),
             [UNNAMED_PRODUCERS] => Part::Cursor(CursorKind::Producer, &[]),
+            [FINGERPRINTS, name @ ..] if is_log_name(name) => Part::Fingerprint(name),
             _ => return None,
         };
         is_log_name(log.0).then_some((log, part))
@@ -109,6 +140,15 @@ impl<'a> LogKeys<'a> {
         [tag, tag + 1].map(|tag| joined(&[self.0, &[0, tag]]))
     }
 
+    pub(crate) fn fingerprint(self, producer: &[u8]) -> LogKey {
+        joined(&[self.0, &[0, FINGERPRINTS], producer])
+    }
+
+    /// Returns the key of the log's place in a queue of markers.
+    pub(crate) fn queued(self, queue: MarkerQueue, revision: u64) -> LogKey {
+        joined(&[&[MARKERS, queue as u8], &position_digits(revision), self.0])
+    }
+
     /// Returns the bounds of the log's keys, without its timer and its tasks.
     pub(crate) fn all(self) -> [LogKey; 2] {
         [0, 1].map(|byte| joined(&[self.0, &[byte]]))
@@ -136,6 +176,17 @@ pub(crate) fn parse_timer(key: &[u8]) -> Option<(u64, LogKeys<'_>)> {
     Some((number(digits)?, LogKeys(name))).filter(|_| is_log_name(name))
 }
 
+/// Decodes a key of a queue of markers into its log.
+pub(crate) fn parse_queued(key: &[u8]) -> Option<LogKeys<'_>> {
+    let name =
+        key.strip_prefix(LOG_KEYS)?.strip_prefix(&[MARKERS])?.get(1 + SEQUENTIAL_DIGITS..)?;
+    is_log_name(name).then_some(LogKeys(name))
+}
+
+pub(crate) fn horizon_key() -> LogKey {
+    joined(&[&[HORIZON]])
+}
+
 /// Decodes the key of a task into its log and the last position of its group.
 pub(crate) fn parse_task(key: &[u8]) -> Option<(LogKeys<'_>, u64)> {
     let (log, digits) = LogKeys::split(key.strip_prefix(LOG_KEYS)?.strip_prefix(&[TASKS])?)?;
@@ -151,7 +202,7 @@ pub fn log_key_range(names: &KeyRange) -> KeyRange {
 
 /// Returns the key that separates the logs whose names are below `bound` from the others.
 pub(crate) fn first_name_key(bound: &[u8]) -> LogKey {
-    // The timers and the tasks precede the lowest name.
+    // The timers, the tasks and the queues precede the lowest name.
     let bound = bound.max(b" ");
     LogKeys::split(bound).map_or_else(|| joined(&[bound]), |(log, _)| joined(&[log.0, &[1]]))
 }

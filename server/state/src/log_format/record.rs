@@ -2,12 +2,16 @@
 
 use bytes::BufMut;
 use engine::bytes_reader::Cursor as ByteReader;
-use protocol::{CURSOR_WINDOW, CursorKind, LogRetention};
+use protocol::{CURSOR_WINDOW, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, LogRetention};
+use smallvec::SmallVec;
 
 use super::key::{LogKeys, Part};
 
+/// An encoded record of variable size.
+type InlineValue = SmallVec<[u8; 64]>;
+
 /// A key and value of a log, as a backup contains them. A log's records have this order: each batch
-/// followed by its mark, the head, the consumers and the producers.
+/// followed by its mark, the head, the consumers, the producers and their fingerprints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogRecord<'a> {
     /// The value is a [`Batch`](protocol::Batch).
@@ -32,6 +36,8 @@ pub enum LogRecord<'a> {
         retention: LogRetention,
         /// Whether a restore of the log is unfinished.
         is_restoring: bool,
+        /// Whether this is only the marker of a log that does not exist. Consumers may follow it.
+        is_deleted: bool,
     },
     /// A consumer or a named producer.
     Cursor {
@@ -42,13 +48,24 @@ pub enum LogRecord<'a> {
         /// The consumer's position, or the number of the producer's messages.
         progress: u64,
     },
+    /// The [fingerprint](protocol::Fingerprint) of a named producer.
+    Fingerprint {
+        /// The producer's name.
+        name: &'a [u8],
+        /// The number of messages that the fingerprint covers.
+        count: u64,
+        /// The checksum of those messages.
+        checksum: u32,
+        /// Where the last of those messages came from.
+        source: &'a [u8],
+    },
 }
 
-/// The main record of a log. A log exists exactly while its head does. An append does not change
+/// The main record of a log, or the *marker* of one that does not exist. An append does not change
 /// the head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Head {
-    /// The revision that created the log.
+    /// The revision that created the log, or that queued the marker.
     pub(crate) id: u64,
     /// The position of the last batch that was deleted, or 0.
     pub(crate) deleted: u64,
@@ -56,6 +73,21 @@ pub(crate) struct Head {
     pub(crate) floor: u64,
     pub(crate) retention: LogRetention,
     pub(crate) is_restoring: bool,
+    pub(crate) is_marker: bool,
+    /// Whether `deleted` is a position of an earlier log with this name.
+    pub(crate) is_inherited: bool,
+    /// The time of the batch at `deleted`, or 0 if it is unknown.
+    pub(crate) deleted_ms: u64,
+    /// When the log's restore has finished, or 0. The age of older messages counts from this time.
+    pub(crate) restored_ms: u64,
+}
+
+/// A producer's fingerprint, and the number of messages that it covers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SavedFingerprint<'a> {
+    pub(crate) count: u64,
+    pub(crate) checksum: u32,
+    pub(crate) source: &'a [u8],
 }
 
 /// Describes one batch. The totals of two marks give the size of all batches between them.
@@ -90,7 +122,7 @@ pub(crate) struct Cursor {
 impl<'a> LogRecord<'a> {
     /// Decodes a key and its value into the log's name and the record. Returns `None` for any key
     /// that a restore does not need.
-    pub fn decode(key: &'a [u8], value: &[u8]) -> Option<(&'a [u8], LogRecord<'a>)> {
+    pub fn decode(key: &'a [u8], value: &'a [u8]) -> Option<(&'a [u8], LogRecord<'a>)> {
         let (LogKeys(log), part) = LogKeys::parse(key)?;
         let record = match part {
             Part::Batch(position) => LogRecord::Batch { position },
@@ -98,8 +130,13 @@ impl<'a> LogRecord<'a> {
                 LogRecord::Mark { position, time_ms: Mark::decode(value)?.time_ms }
             }
             Part::Head => {
-                let Head { deleted, floor, retention, is_restoring, .. } = Head::decode(value)?;
-                LogRecord::Head { deleted, floor, retention, is_restoring }
+                let Head { deleted, floor, retention, is_restoring, is_marker, .. } =
+                    Head::decode(value)?;
+                LogRecord::Head { deleted, floor, retention, is_restoring, is_deleted: is_marker }
+            }
+            Part::Fingerprint(name) => {
+                let SavedFingerprint { count, checksum, source } = SavedFingerprint::decode(value)?;
+                LogRecord::Fingerprint { name, count, checksum, source }
             }
             Part::Cursor(kind, name) => {
                 LogRecord::Cursor { kind, name, progress: Cursor::decode(value)?.progress }
@@ -110,18 +147,60 @@ impl<'a> LogRecord<'a> {
 }
 
 impl Head {
+    /// The size of a head that has only the fields of feature level 12.
     pub(crate) const BYTES: usize = 48;
+    const BYTES_MAX: usize = 64;
 
-    pub(crate) fn encode(self) -> [u8; Head::BYTES] {
-        let Head { id, deleted, floor, retention, is_restoring } = self;
-        encode_words(&[id, deleted, floor, retention.age_ms, retention.bytes, is_restoring.into()])
+    /// Omits the last two fields if both are 0.
+    pub(crate) fn encode(self) -> InlineValue {
+        let Head { id, deleted, floor, deleted_ms, restored_ms, .. } = self;
+        let LogRetention { age_ms, bytes } = self.retention;
+        let flags = u64::from(self.is_restoring)
+            | u64::from(self.is_marker) << 1
+            | u64::from(self.is_inherited) << 2;
+        let words = [id, deleted, floor, age_ms, bytes, flags, deleted_ms, restored_ms];
+        let length = if deleted_ms | restored_ms == 0 { Head::BYTES } else { Head::BYTES_MAX };
+        InlineValue::from_buf_and_len(encode_words(&words), length)
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Head> {
+        let (value, times) = value.split_at_checked(Head::BYTES)?;
         let [id, deleted, floor, age_ms, bytes, flags] = decode_words(value)?;
-        let retention = LogRetention { age_ms, bytes };
-        let is_valid = flags <= 1 && i64::try_from(deleted).is_ok();
-        is_valid.then_some(Head { id, deleted, floor, retention, is_restoring: flags == 1 })
+        let [deleted_ms, restored_ms] =
+            if times.is_empty() { [0; 2] } else { decode_words(times)? };
+        (flags < 8 && i64::try_from(deleted).is_ok()).then_some(Head {
+            id,
+            deleted,
+            floor,
+            retention: LogRetention { age_ms, bytes },
+            is_restoring: flags & 1 != 0,
+            is_marker: flags & 2 != 0,
+            is_inherited: flags & 4 != 0,
+            deleted_ms,
+            restored_ms,
+        })
+    }
+}
+
+impl<'a> SavedFingerprint<'a> {
+    /// The size of the fields before the source.
+    pub(crate) const HEADER_BYTES: usize = 12;
+
+    pub(crate) fn encode(self) -> InlineValue {
+        let parts: [&[u8]; 3] =
+            [&self.count.to_le_bytes(), &self.checksum.to_le_bytes(), self.source];
+        parts.into_iter().flatten().copied().collect()
+    }
+
+    pub(crate) fn decode(value: &'a [u8]) -> Option<SavedFingerprint<'a>> {
+        let (header, source) = value.split_at_checked(SavedFingerprint::HEADER_BYTES)?;
+        let mut reader = ByteReader::new(header);
+        let (count, checksum) = (reader.u64()?, reader.u32()?);
+        (source.len() <= FINGERPRINT_SOURCE_BYTES_MAX).then_some(SavedFingerprint {
+            count,
+            checksum,
+            source,
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use crate::import::{ImportMarker, LocatedChange, import_changes};
 use crate::item::{Item, NewValue, VersionWord, WrittenAt};
 use crate::lease::Leases;
 use crate::outcome::Outcome;
-use crate::rbac::{RESERVED_KEYS, Record};
+use crate::rbac::Record;
 use crate::source::EntrySource;
 use crate::store::Store;
 
@@ -33,7 +33,7 @@ pub(super) fn refusal(
     if !is_next {
         return Some(Outcome::Imported { is_applied: false });
     }
-    let keys = store.keys.count(b"", Some(RESERVED_KEYS));
+    let keys = super::logs::count_application_keys(&store.keys);
     (step == ImportStep::Begin && (keys > 0 || locks > 0))
         .then_some(Outcome::NotEmpty { keys, locks })
 }

@@ -6,12 +6,15 @@ use protocol::{BatchError, merge_batches};
 
 use super::State;
 use crate::command::Command;
+use crate::keys::Keys;
 use crate::level::LOG_LEVEL;
 use crate::log_format::{
-    LOG_KEYS, LogKey, LogKeys, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
+    LOG_KEYS, LogKey, LogKeys, MARKERS, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
 };
-use crate::log_view::{LogView, inline};
-use crate::operation::{LogOpcode, OperationWriter};
+use crate::log_view::{LogView, inline, log_horizon};
+use crate::operation::{LogOpcode, OperationWriter, Operations};
+use crate::rbac::RESERVED_KEYS;
+use crate::transaction::advanced_cursor;
 use crate::value::ValueRef;
 
 /// A group of small batches that waits to be merged.
@@ -28,11 +31,32 @@ pub struct MergeTask {
     pub wanted: Vec<ValueRequest>,
 }
 
+/// An advance of a producer's or a consumer's cursor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CursorAdvance {
+    /// The cursor's epoch. No other cursor has it.
+    pub epoch: u64,
+    /// The sequence number of the advance.
+    pub sequence: u64,
+    /// The sequence number that the cursor accepts next.
+    pub next_sequence: u64,
+}
+
 impl State {
     /// Returns the log with this name, if it exists.
     pub fn log(&self, name: &[u8]) -> Option<LogView<'_>> {
+        self.log_or_marker(name).filter(LogView::exists)
+    }
+
+    /// Like [`State::log`], but also returns the marker of a log that does not exist.
+    pub fn log_or_marker(&self, name: &[u8]) -> Option<LogView<'_>> {
         let keys = &self.store.keys;
         keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, LogKeys(name)))
+    }
+
+    /// Returns the highest position of any deleted log whose marker has been evicted, or 0.
+    pub fn log_horizon(&self) -> u64 {
+        log_horizon(&self.store.keys)
     }
 
     /// Iterates over the logs whose names are in `start..end`; `end: None` is unbounded.
@@ -41,14 +65,13 @@ impl State {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> impl Iterator<Item = LogView<'a>> + use<'a> {
-        let (mut start, end) = (first_name_key(start), first_name_key(end.unwrap_or(&[0xff])));
-        std::iter::from_fn(move || {
-            let (key, _) = self.store.keys.range(&start, Some(&end)).next()?;
-            let key = key.bytes();
-            let (log, _) = LogKeys::split(key.strip_prefix(LOG_KEYS)?)?;
-            [_, start] = log.all();
-            self.log(log.0)
-        })
+        existing_logs(&self.store.keys, start, end)
+    }
+
+    /// Describes the cursor advance with which a transaction starts, if its epoch is current.
+    pub fn cursor_advance(&self, operations: Operations<'_>) -> Option<CursorAdvance> {
+        let (cursor, sequence) = advanced_cursor(&self.store.keys, operations)?;
+        Some(CursorAdvance { epoch: cursor.epoch, sequence, next_sequence: cursor.sequence })
     }
 
     /// Iterates over the timers of retention that are due at the time `now_ms`, each with the command
@@ -141,6 +164,33 @@ impl MergeTask {
         let key = LogKeys(&self.log).batch(self.position);
         command(LogOpcode::Merge, &key, value, [start, self.revision, 0])
     }
+}
+
+/// Counts the keys that an import or a restore would mix with its own: those of applications, and
+/// those of logs unless only markers are left.
+pub(super) fn count_application_keys(keys: &Keys) -> u64 {
+    let [start, end] = bounds(MARKERS);
+    let has_only_markers = keys.item(LOG_KEYS).is_some()
+        && keys.count(&start, Some(&end)) > 0
+        && existing_logs(keys, &[], None).next().is_none();
+    keys.count(b"", Some(if has_only_markers { LOG_KEYS } else { RESERVED_KEYS }))
+}
+
+fn existing_logs<'a>(
+    keys: &'a Keys,
+    start: &[u8],
+    end: Option<&[u8]>,
+) -> impl Iterator<Item = LogView<'a>> + use<'a> {
+    let (mut start, end) = (first_name_key(start), first_name_key(end.unwrap_or(&[0xff])));
+    let has_root = keys.item(LOG_KEYS).is_some();
+    let views = std::iter::from_fn(move || {
+        let (key, _) = keys.range(&start, Some(&end)).next().filter(|_| has_root)?;
+        let key = key.bytes();
+        let (log, _) = LogKeys::split(key.strip_prefix(LOG_KEYS)?)?;
+        [_, start] = log.all();
+        LogView::open(keys, log)
+    });
+    views.filter(LogView::exists)
 }
 
 /// Returns the bounds of the keys in which `byte` follows [`LOG_KEYS`].

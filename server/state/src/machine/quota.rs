@@ -18,7 +18,7 @@ use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
 use crate::keys::Keys;
 use crate::lease::Leases;
-use crate::log_format::{Cursor, Head, Mark, Part};
+use crate::log_format::{Cursor, Head, Mark, Part, SavedFingerprint};
 use crate::operation::{LogOpcode, LogOperation, Operation, Operations, prefix_of};
 use crate::quota::{Amount, QuotaUse, decode_quota};
 use crate::rbac::Record;
@@ -330,7 +330,7 @@ impl Pass<'_> {
                     Amount::one(key.len() + value.len()) + Amount::one(key.len() + 1 + Mark::BYTES);
                 self.create([key, key], Holder::None, size, charges);
             }
-            LogOpcode::Open | LogOpcode::Move | LogOpcode::RestoreCursor => {
+            LogOpcode::Open | LogOpcode::OpenAt | LogOpcode::Move | LogOpcode::RestoreCursor => {
                 // A new consumer must be able to drain a log that has filled the memory.
                 let is_consumer = matches!(part, Part::Cursor(CursorKind::Consumer, _));
                 let holder = if is_consumer { Holder::LockRecipe } else { Holder::None };
@@ -342,7 +342,11 @@ impl Pass<'_> {
                     charges,
                 );
             }
-            LogOpcode::Retain | LogOpcode::BeginRestore => {}
+            LogOpcode::SaveFingerprint => {
+                let bytes = key.len() + SavedFingerprint::HEADER_BYTES + value.len();
+                return self.write(key, Holder::None, |_| Amount::one(bytes), charges);
+            }
+            LogOpcode::Retain | LogOpcode::Limit | LogOpcode::BeginRestore => {}
             LogOpcode::Advance
             | LogOpcode::Forget
             | LogOpcode::Trim

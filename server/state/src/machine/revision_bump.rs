@@ -5,7 +5,6 @@ use super::{State, tree};
 use crate::counters::{ClockError, CounterBound, CounterSource, bump_counter};
 use crate::history::History;
 use crate::outcome::Outcome;
-use crate::rbac::RESERVED_KEYS;
 
 impl State {
     /// Advances the counters like [`State::recover_counters`], but does not check the clock.
@@ -43,7 +42,7 @@ impl State {
         // Count only application keys. The reserved keys, which store users and roles, are ignored,
         // because the client that imports the data may need a user account first.
         let keys =
-            self.store.keys.count(b"", Some(RESERVED_KEYS)) + tree::count_znodes(&self.store);
+            super::logs::count_application_keys(&self.store.keys) + tree::count_znodes(&self.store);
         let locks = self.locks.table.len();
         if keys > 0 || locks > 0 {
             return Outcome::NotEmpty { keys, locks };

@@ -1,8 +1,9 @@
 //! The operations on logs. A transaction that has any starts with them, and has no `if`.
 
-use protocol::{Batch, CursorKind};
+use protocol::{Batch, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX};
 
-use super::{LOG, Operation, Operations};
+use super::{Header, LOG, Operation, Operations};
+use crate::level::{LOG_LEVEL, RELEASE_0_2_LEVEL};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::log_format::{LogKeys, Part};
 
@@ -13,7 +14,7 @@ pub struct LogOperation<'a> {
     pub opcode: LogOpcode,
     /// The key of a batch, a cursor or the head, as the opcode requires.
     pub key: &'a [u8],
-    /// A batch, or nothing.
+    /// A batch, the source of a fingerprint, or nothing.
     pub value: &'a [u8],
     /// The numbers that the opcode names, followed by zeros.
     pub arguments: [u64; 3],
@@ -52,11 +53,18 @@ pub enum LogOpcode {
     /// Replaces a group with one batch, or leaves it as it is if the value is empty. Arguments: the
     /// position of the group's first batch, and the mod revision of its task.
     Merge = 13,
+    /// Stores a producer's fingerprint. Arguments: the number of messages and their checksum.
+    SaveFingerprint = 14,
+    /// Changes the retention. Arguments: the age, the size, and the limits to keep instead: 1 for
+    /// the age and 2 for the size.
+    Limit = 15,
+    /// Starts a new epoch of a consumer. Argument: the position of a new one.
+    OpenAt = 16,
 }
 
 impl LogOpcode {
     /// All opcodes, indexed by discriminant, each with its name and its number of arguments.
-    const ALL: [(LogOpcode, &'static str, usize); 14] = [
+    const ALL: [(LogOpcode, &'static str, usize); 17] = [
         (LogOpcode::Append, "log append", 2),
         (LogOpcode::Open, "log open", 0),
         (LogOpcode::Advance, "log advance", 3),
@@ -71,6 +79,9 @@ impl LogOpcode {
         (LogOpcode::FinishRestore, "log finish restore", 3),
         (LogOpcode::Expire, "log expire", 0),
         (LogOpcode::Merge, "log merge", 2),
+        (LogOpcode::SaveFingerprint, "log save fingerprint", 2),
+        (LogOpcode::Limit, "log limit", 3),
+        (LogOpcode::OpenAt, "log open at", 1),
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<LogOpcode> {
@@ -127,7 +138,15 @@ impl<'a> LogOperation<'a> {
             LogOpcode::Open | LogOpcode::Advance | LogOpcode::Forget => {
                 is_empty && matches!(part, Part::Cursor(..))
             }
-            LogOpcode::Move => is_empty && matches!(part, Part::Cursor(CursorKind::Consumer, _)),
+            LogOpcode::Move | LogOpcode::OpenAt => {
+                is_empty && matches!(part, Part::Cursor(CursorKind::Consumer, _))
+            }
+            LogOpcode::SaveFingerprint => {
+                matches!(part, Part::Fingerprint(_))
+                    && self.value.len() <= FINGERPRINT_SOURCE_BYTES_MAX
+                    && u32::try_from(self.arguments[1]).is_ok()
+            }
+            LogOpcode::Limit => is_empty && part == Part::Head && self.arguments[2] < 3,
             LogOpcode::RestoreCursor => is_empty && matches!(part, Part::Cursor(_, [_, ..])),
             LogOpcode::Trim
             | LogOpcode::Retain
@@ -154,6 +173,16 @@ impl<'a> Operations<'a> {
             let Operation::Log(operation) = rest.split_first()?.0.operation else { return None };
             Some(operation)
         })
+    }
+
+    /// Returns the feature level that the operations on logs require.
+    pub(super) fn log_level(self) -> u16 {
+        let is_new = |it: &Header| it.kind == LOG && it.variant > LogOpcode::Merge as u8;
+        if self.headers().any(|(header, _)| is_new(&header)) {
+            RELEASE_0_2_LEVEL
+        } else {
+            LOG_LEVEL
+        }
     }
 
     /// Returns whether the operations on logs precede all others, and there is no `if` beside them.

@@ -1,7 +1,7 @@
 //! Encodes the operations on logs.
 
 use bytes::Bytes;
-use protocol::{CursorKind, LogAction, LogWrite};
+use protocol::{CursorKind, LogAction, LogWrite, RetentionChange};
 
 use super::{LogOpcode, LogOperation, Operation, OperationWriter};
 use crate::log_format::LogKeys;
@@ -59,6 +59,22 @@ impl OperationWriter {
             }
             LogAction::FinishRestore { id, deleted, floor } => {
                 write(LogOpcode::FinishRestore, &log.head(), [id, deleted, floor]);
+            }
+            LogAction::SaveFingerprint { ref name, count, checksum, ref source } => {
+                let (key, arguments) = (log.fingerprint(name), [count, checksum.into(), 0]);
+                self.write_log(LogOpcode::SaveFingerprint, &key, source, arguments);
+            }
+            LogAction::Limit(RetentionChange { age_ms, bytes }) => {
+                let kept = u64::from(age_ms.is_none()) | u64::from(bytes.is_none()) << 1;
+                write(
+                    LogOpcode::Limit,
+                    &log.head(),
+                    [age_ms.unwrap_or(0), bytes.unwrap_or(0), kept],
+                );
+                write(LogOpcode::Expire, &log.head(), [0; 3]);
+            }
+            LogAction::OpenAt { ref name, position } => {
+                write(LogOpcode::OpenAt, &log.cursor(CursorKind::Consumer, name), [position, 0, 0]);
             }
             _ => unreachable!("the protocol crate of this release has no other action"),
         }

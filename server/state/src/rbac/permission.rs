@@ -349,16 +349,22 @@ fn of_log_operation(
     let (log, part) = operation.target();
     let on_log = |verb| denial(Permission::key(verb, log.0));
     match operation.opcode {
-        LogOpcode::Append => on_log(Verb::Write),
-        LogOpcode::Open | LogOpcode::Advance | LogOpcode::Move | LogOpcode::Forget => {
+        LogOpcode::Append | LogOpcode::SaveFingerprint => on_log(Verb::Write),
+        LogOpcode::Open
+        | LogOpcode::OpenAt
+        | LogOpcode::Advance
+        | LogOpcode::Move
+        | LogOpcode::Forget => {
             let Part::Cursor(CursorKind::Consumer, name) = part else { return on_log(Verb::Write) };
             let own =
                 || denial(Permission::key(Verb::Write, &[log.0, b"/consumers/", name].concat()));
             on_log(Verb::Read).or_else(|| on_log(Verb::Write).and_then(|_| own()))
         }
-        LogOpcode::Trim | LogOpcode::Retain | LogOpcode::Expire | LogOpcode::Delete => {
-            on_log(Verb::Manage)
-        }
+        LogOpcode::Trim
+        | LogOpcode::Retain
+        | LogOpcode::Limit
+        | LogOpcode::Expire
+        | LogOpcode::Delete => on_log(Verb::Manage),
         // A restore replaces a log, and also writes its messages and producers.
         LogOpcode::BeginRestore
         | LogOpcode::RestoreBatch

@@ -1,7 +1,8 @@
 //! Executes the operations on logs.
 //!
 //! Invariants:
-//! - The root exists exactly while a log does, and every other key of a log only while its head does.
+//! - The root exists exactly while another key in the range does, and every key of a log only while
+//!   its head does.
 //! - The batches of a log ascend without overlapping, and each is followed by its mark.
 //! - A log has a timer exactly if it is [due](LogView::due_ms) at some time.
 //! - An operation that deletes many keys does so last, and may pause. When it is executed again, it
@@ -11,24 +12,27 @@
 //! group stores a merge task for that group, and the leader then merges the group into one batch.
 //! The limits below are part of the format.
 
-use protocol::{
-    Batch, CURSOR_WINDOW, CursorKind, Expiry, LOG_CONSUMERS_MAX, LogRetention, position_digits,
-};
+use protocol::{Batch, Expiry, LogRetention, RetentionChange};
 
 use engine::bytes_reader::length_u32;
 use engine::tree::Hint;
-use mutant::Mutant;
 
 use super::Execution;
 use crate::budget::Progress;
 use crate::counters::copied_position_limit;
 use crate::item::NewValue;
 use crate::keys::{DeleteSet, Keys};
+use crate::level::RELEASE_0_2_LEVEL;
 use crate::log_format::{Cursor, Head, LOG_KEYS, LogKey, LogKeys, Mark, Part};
-use crate::log_view::{BatchRef, LogView, inline};
-use crate::operation::{LocatedOperation, LogOpcode, LogOperation, Operations};
+use crate::log_view::{BatchRef, LogView};
+use crate::operation::{LocatedOperation, LogOpcode, LogOperation};
 use crate::outcome::AbortReason;
-use crate::rbac::{RESERVED_KEYS, Record};
+use crate::rbac::Record;
+
+mod cursors;
+mod deletion;
+
+pub(crate) use cursors::{advanced_cursor, repeated_advance};
 
 /// A batch of this size or more is never merged, because the memory for its keys is only about 1%
 /// of its size on disk.
@@ -40,21 +44,8 @@ const GROUP_BYTES_MAX: u64 = 256 << 10;
 const GROUP_RETENTION_DIVISOR: u64 = 8;
 /// While a log has this many tasks, an append that would add another must wait.
 const TASKS_MAX: u64 = 64;
-/// How long the cursor of a producer without a name outlives its last use.
-const UNNAMED_TTL_MS: u64 = 3_600_000;
 
 type Executed<T = ()> = Result<T, AbortReason>;
-
-/// Detects a retried cursor advance. Returns the first position that the original transaction
-/// appended, or 0 if it appended nothing. Returns `None` if this is not a known retry.
-pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Option<u64> {
-    let advance =
-        operations.log_operations().next().filter(|it| it.opcode == LogOpcode::Advance)?;
-    let [epoch, sequence, _] = advance.arguments;
-    let cursor = read_cursor(keys, &cursor_key(&advance, epoch)).filter(|it| it.epoch == epoch)?;
-    let age = usize::try_from(cursor.sequence.checked_sub(sequence)?.checked_sub(1)?).ok()?;
-    cursor.positions.get(age).copied().filter(|_| !mutant::is(Mutant::LogBatchRepeated))
-}
 
 /// Returns an upper bound on the number of keys that an operation deletes. Operations that delete
 /// only a few keys are not counted.
@@ -68,9 +59,11 @@ pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>, now_ms
             LogView::open(keys, log).map_or(0, |it| below(it.retained_from(now_ms)))
         }
         // A retain also applies its new limits, which may delete most of the log.
-        LogOpcode::Delete | LogOpcode::Retain => keys.count(&start, Some(&end)),
+        LogOpcode::Delete | LogOpcode::Retain | LogOpcode::Limit => keys.count(&start, Some(&end)),
         LogOpcode::Append
         | LogOpcode::Open
+        | LogOpcode::OpenAt
+        | LogOpcode::SaveFingerprint
         | LogOpcode::Advance
         | LogOpcode::Move
         | LogOpcode::Forget
@@ -96,24 +89,29 @@ impl Execution<'_, '_> {
             self.view(log).map_or((None, None), |it| (Some(it.head), it.due_ms()));
         match operation.opcode {
             LogOpcode::Append => self.append(placed, operation, stored)?,
-            LogOpcode::Open => self.open_cursor(operation, stored)?,
+            LogOpcode::Open | LogOpcode::OpenAt => self.open_cursor(operation, stored)?,
             LogOpcode::Advance => self.advance_cursor(operation)?,
             LogOpcode::Move => self.move_consumer(operation, stored)?,
-            LogOpcode::Forget => {
-                if stored.is_some() {
-                    self.edit.delete(&cursor_key(operation, first));
-                }
-            }
+            LogOpcode::Forget => self.forget_cursor(operation, stored),
+            LogOpcode::SaveFingerprint => self.save_fingerprint(operation, stored)?,
             LogOpcode::Trim => self.trim(log, first)?,
-            LogOpcode::Retain => {
-                let retention = LogRetention { age_ms: first, bytes: second };
-                let head = Head { retention, ..self.create_log(log, stored)? };
-                self.put_inline(&log.head(), &head.encode());
+            LogOpcode::Retain | LogOpcode::Limit => {
+                let unless_kept = |bit, limit| (third & bit == 0).then_some(limit);
+                let change = RetentionChange {
+                    age_ms: unless_kept(1, first),
+                    bytes: unless_kept(2, second),
+                };
+                let head = self.create_log(log, stored)?;
+                self.put_head(log, Head { retention: change.applied_to(head.retention), ..head });
             }
             LogOpcode::Delete => unreachable!("a delete is executed above"),
             LogOpcode::BeginRestore => {
-                let head = Head { is_restoring: true, ..self.create_log(log, stored)? };
-                self.put_inline(&log.head(), &head.encode());
+                // The restored log has the positions and the consumers that a marker stands for.
+                if let Some(marker) = stored.filter(|head| head.is_marker) {
+                    self.remove_marker(log, marker);
+                }
+                let head = self.create_log(log, stored.filter(|head| !head.is_marker))?;
+                self.put_head(log, Head { is_restoring: true, ..head });
             }
             LogOpcode::RestoreBatch => {
                 let head = self.check_restore(operation, stored)?;
@@ -140,11 +138,7 @@ impl Execution<'_, '_> {
         ))
     }
 
-    fn delete_ranges(
-        &mut self,
-        placed: &LocatedOperation<'_>,
-        ranges: &[[LogKey; 2]; 2],
-    ) -> Progress {
+    fn delete_ranges(&mut self, placed: &LocatedOperation<'_>, ranges: &[[LogKey; 2]]) -> Progress {
         let is_whole = |[start, end]: &[LogKey; 2]| {
             self.delete_unlimited(placed, start, Some(end)) == Progress::Whole
         };
@@ -156,12 +150,32 @@ impl Execution<'_, '_> {
         keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, log))
     }
 
-    /// Returns the log's head, and creates the log if `stored` is `None`. Fails while the log is
-    /// being restored.
+    /// Returns whether the cluster's feature level has the rules and formats of release 0.2.0.
+    fn has_level_13(&self) -> bool {
+        self.transaction.level >= RELEASE_0_2_LEVEL
+    }
+
+    /// Returns the log's head, and creates the log if it does not exist. Fails while the log is being
+    /// restored.
     fn create_log(&mut self, log: LogKeys<'_>, stored: Option<Head>) -> Executed<Head> {
-        if let Some(head) = stored {
-            return if head.is_restoring { Err(AbortReason::LogRestoring) } else { Ok(head) };
-        }
+        let head = match stored {
+            Some(head) if head.is_restoring => return Err(AbortReason::LogRestoring),
+            Some(head) if !head.is_marker => return Ok(head),
+            Some(marker) => {
+                self.dequeue_marker(log, marker);
+                marker
+            }
+            None => {
+                self.create_root()?;
+                Head::default()
+            }
+        };
+        let head = Head { id: self.edit.revision(), is_marker: false, ..head };
+        self.put_head(log, head);
+        Ok(head)
+    }
+
+    fn create_root(&mut self) -> Executed {
         if self.edit.keys().item(LOG_KEYS).is_none() {
             // Once a log exists, range requests end before `LOG_KEYS`. Application keys beyond that
             // point would become invisible.
@@ -171,34 +185,7 @@ impl Execution<'_, '_> {
             }
             self.put_inline(LOG_KEYS, &[]);
         }
-        let head = Head { id: self.edit.revision(), ..Head::default() };
-        self.put_inline(&log.head(), &head.encode());
-        Ok(head)
-    }
-
-    fn delete_log(
-        &mut self,
-        placed: &LocatedOperation<'_>,
-        log: LogKeys<'_>,
-        keeps_available: bool,
-    ) -> Executed<Progress> {
-        if self.edit.keys().item(LOG_KEYS).is_none() {
-            return Ok(Progress::Whole);
-        }
-        if let Some(view) = self.view(log) {
-            if keeps_available && !view.is_restoring() {
-                return Err(AbortReason::LogExists);
-            }
-            self.move_timer(log, view.due_ms(), None);
-            self.edit.delete(&log.head());
-        }
-        if self.delete_ranges(placed, &[log.tasks(), log.all()]) == Progress::Part {
-            return Ok(Progress::Part);
-        }
-        if self.edit.keys().count(LOG_KEYS, Some(RESERVED_KEYS)) == 1 {
-            self.edit.delete(LOG_KEYS);
-        }
-        Ok(Progress::Whole)
+        Ok(())
     }
 
     fn append(
@@ -316,9 +303,7 @@ impl Execution<'_, '_> {
         }
         let floor = before.min(view.last() + 1);
         if floor > view.beginning() {
-            let deleted = view.batch_below(floor).map_or(view.deleted(), |batch| batch.position);
-            let head = Head { deleted, floor, ..view.head };
-            self.put_inline(&log.head(), &head.encode());
+            self.put_head(log, Head { floor, ..view.head_from(floor) });
         }
         Ok(())
     }
@@ -326,9 +311,9 @@ impl Execution<'_, '_> {
     /// Marks the batches that exceed the retention limits as deleted.
     fn expire_log(&mut self, log: LogKeys<'_>) {
         let Some(view) = self.view(log) else { return };
-        if let Some(batch) = view.batch_below(view.retained_from(self.edit.ms())) {
-            let head = Head { deleted: batch.position, ..view.head };
-            self.put_inline(&log.head(), &head.encode());
+        let head = view.head_from(view.retained_from(self.edit.ms()));
+        if head != view.head {
+            self.put_head(log, head);
         }
     }
 
@@ -342,84 +327,6 @@ impl Execution<'_, '_> {
         if let Some(due_ms) = after_ms {
             self.put_inline(&log.timer(due_ms), &[]);
         }
-    }
-
-    fn open_cursor(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) -> Executed {
-        let ((log, part), epoch) = (operation.target(), self.edit.revision());
-        let head = self.create_log(log, stored)?;
-        let progress = match (read_cursor(self.edit.keys(), &cursor_key(operation, epoch)), part) {
-            (Some(cursor), _) => cursor.progress,
-            (None, Part::Cursor(CursorKind::Consumer, _)) => {
-                LogView::with_head(self.edit.keys(), log, head).beginning()
-            }
-            (None, _) => 0,
-        };
-        *self.first_position = Some(progress);
-        self.put_cursor(operation, Cursor { epoch, progress, ..Cursor::default() })
-    }
-
-    /// Requires: the advance is not [repeated](repeated_advance).
-    fn advance_cursor(&mut self, operation: &LogOperation<'_>) -> Executed {
-        let [epoch, sequence, progress] = operation.arguments;
-        let is_current =
-            |it: &Cursor| it.epoch != 0 && it.epoch == epoch || mutant::is(Mutant::LogEpochIgnored);
-        let cursor = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
-        let (log, part) = operation.target();
-        let Some(mut cursor) = cursor.filter(is_current) else {
-            // An unnamed producer reacts to `Fenced` by opening a new cursor.
-            let is_replaced = matches!(part, Part::Cursor(_, []))
-                && self.view(log).is_none_or(|view| view.id() > epoch);
-            return Err(if is_replaced { AbortReason::LogReplaced } else { AbortReason::Fenced });
-        };
-        // Store the actual first position instead of 0. Position 0 always means the current
-        // beginning, so a consumer that kept it would not notice a trim.
-        let progress = match (part, progress) {
-            (Part::Cursor(CursorKind::Consumer, _), 0) => {
-                self.view(log).map_or(0, |it| it.beginning())
-            }
-            _ => progress,
-        };
-        match sequence.checked_sub(cursor.sequence) {
-            Some(0) => {}
-            Some(ahead) if ahead < CURSOR_WINDOW as u64 => return Err(AbortReason::OutOfOrder),
-            None if mutant::is(Mutant::LogBatchRepeated) => return Ok(()),
-            Some(_) | None => return Err(AbortReason::Fenced),
-        }
-        let mut operations = self.transaction.operations.log_operations();
-        let append = operations.find(|it| it.opcode == LogOpcode::Append);
-        cursor.positions.rotate_right(1);
-        cursor.positions[0] =
-            append.map_or(0, |it| (it.highest_position() + 1).saturating_sub(it.messages()));
-        self.put_cursor(
-            operation,
-            Cursor { sequence: sequence.saturating_add(1), progress, ..cursor },
-        )
-    }
-
-    fn move_consumer(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) -> Executed {
-        let (log, [position, ..]) = (operation.target().0, operation.arguments);
-        let head = self.create_log(log, stored)?;
-        let view = LogView::with_head(self.edit.keys(), log, head);
-        let progress = match position {
-            0 => view.beginning(),
-            u64::MAX => view.last() + 1,
-            _ => self.check_reached(log, position).map(|()| position)?,
-        };
-        self.put_cursor(operation, Cursor { progress, ..Cursor::default() })
-    }
-
-    fn put_cursor(&mut self, operation: &LogOperation<'_>, cursor: Cursor) -> Executed {
-        let ((log, part), key) = (operation.target(), cursor_key(operation, cursor.epoch));
-        if let Part::Cursor(kind @ CursorKind::Consumer, _) = part
-            && self.edit.keys().item(&key).is_none()
-            && self.view(log).is_some_and(|view| view.count_cursors(kind) >= LOG_CONSUMERS_MAX)
-        {
-            return Err(AbortReason::TooManyConsumers);
-        }
-        let expires = Expiry::Time(self.edit.ms().saturating_add(UNNAMED_TTL_MS));
-        let end = if key.len() > operation.key.len() { expires } else { Expiry::Never };
-        self.put_expiring(&key, &cursor.encode(), end);
-        Ok(())
     }
 
     /// Fails unless the operation belongs to the log's unfinished restore, and may raise the counter
@@ -449,9 +356,15 @@ impl Execution<'_, '_> {
         if !is_in_order {
             return Err(AbortReason::BadPosition);
         }
-        let head = Head { deleted, floor, is_restoring: false, ..view.head };
-        self.put_inline(&log.head(), &head.encode());
+        let restored_ms = self.edit.ms();
+        self.put_head(log, Head { deleted, floor, is_restoring: false, restored_ms, ..head });
         Ok(())
+    }
+
+    fn put_head(&mut self, log: LogKeys<'_>, head: Head) {
+        let head =
+            if self.has_level_13() { head } else { Head { deleted_ms: 0, restored_ms: 0, ..head } };
+        self.put_inline(&log.head(), &head.encode());
     }
 
     fn put_inline(&mut self, key: &[u8], value: &[u8]) {
@@ -471,18 +384,4 @@ fn fits_group(view: &LogView<'_>, start: &BatchRef<'_>, mark: &Mark) -> bool {
     let share = |limit| if limit == 0 { u64::MAX } else { limit / GROUP_RETENTION_DIVISOR };
     mark.bytes_since(&start.mark) <= GROUP_BYTES_MAX.min(share(bytes))
         && mark.time_ms.saturating_sub(start.mark.time_ms) <= share(age_ms)
-}
-
-/// Returns the key of the cursor that an operation names. The key of an unnamed producer ends with
-/// its `epoch`.
-fn cursor_key(operation: &LogOperation<'_>, epoch: u64) -> LogKey {
-    let mut key = LogKey::from_slice(operation.key);
-    if let (_, Part::Cursor(_, [])) = operation.target() {
-        key.extend_from_slice(&position_digits(epoch));
-    }
-    key
-}
-
-fn read_cursor(keys: &Keys, key: &[u8]) -> Option<Cursor> {
-    Cursor::decode(inline(keys.item(key)?))
 }

@@ -14,6 +14,7 @@ use state::{
 use crate::golden::check;
 use crate::shorthands::{abort_reason, execute, node_at, transact};
 
+mod level_13;
 mod model;
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -29,7 +30,11 @@ struct Pair {
 
 impl Pair {
     fn new() -> Pair {
-        Pair { node: node_at(LOG_LEVEL), stepping: node_at(LOG_LEVEL), now_ms: START_MS, last: 0 }
+        Pair::at(LOG_LEVEL)
+    }
+
+    fn at(level: u16) -> Pair {
+        Pair { node: node_at(level), stepping: node_at(level), now_ms: START_MS, last: 0 }
     }
 
     fn propose(&mut self, origin: Origin, command: &Command) -> Bytes {
@@ -58,15 +63,11 @@ impl Pair {
         self.apply(&payload)
     }
 
-    fn write(
-        &mut self,
-        log: &'static str,
-        actions: impl IntoIterator<Item = LogAction>,
-    ) -> Outcome {
-        self.run(Origin::NONE, &command(&LogWrite::new(log, actions)))
+    fn write(&mut self, log: &str, actions: impl IntoIterator<Item = LogAction>) -> Outcome {
+        self.run(Origin::NONE, &command(&LogWrite::new(log.to_owned(), actions)))
     }
 
-    fn append(&mut self, log: &'static str, messages: &[&str]) -> u64 {
+    fn append(&mut self, log: &str, messages: &[&str]) -> u64 {
         number(self.write(log, [append(messages)]))
     }
 

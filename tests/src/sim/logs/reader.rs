@@ -95,7 +95,8 @@ impl Reader {
     fn send(&mut self, process: &mut Process<'_>, model: &Model) {
         let Model { name, stored, trimmed_below, total, .. } = *model;
         let wait = self.is_at_end && total != Some(stored) && process.random.chance(700_000);
-        let read = LogRead { log: name.into(), id: self.id, start: self.start, wait };
+        let read =
+            LogRead { log: name.into(), id: self.id, start: self.start, wait, consumer: None };
         let ticket = process.submit(LogRequest::Read(read));
         self.in_flight = Some(Sent { ticket, wait, stored, trimmed_below });
     }

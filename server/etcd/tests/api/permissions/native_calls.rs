@@ -122,7 +122,13 @@ fn logs(name: &'static str) -> [LogRequest; 4] {
     [
         LogRequest::Write(LogWrite::new(name, [LogAction::Delete])),
         LogRequest::Write(LogWrite::new(name, [LogAction::Retain(LogRetention::default())])),
-        LogRequest::Read(LogRead { log: name.into(), id: 0, start: LogStart::End, wait: false }),
+        LogRequest::Read(LogRead {
+            log: name.into(),
+            id: 0,
+            start: LogStart::End,
+            wait: false,
+            consumer: None,
+        }),
         LogRequest::List(KeyRange::prefix(name)),
     ]
 }

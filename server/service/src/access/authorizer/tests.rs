@@ -119,7 +119,13 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         for op in kv_reads(&Keys::One(name.clone())) {
             queries.push((Query::kv(op), READ_KEYS, is_within));
         }
-        let read = LogRead { log: name.clone(), id: 0, start: LogStart::Beginning, wait: false };
+        let read = LogRead {
+            log: name.clone(),
+            id: 0,
+            start: LogStart::Beginning,
+            wait: false,
+            consumer: None,
+        };
         queries.extend([
             (Query::Log(Box::new(read)), READ_KEYS, is_within),
             (Query::get(name.clone(), 0), READ_KEYS, is_within),
@@ -140,7 +146,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         queries.extend([
             (Query::Scan(scan.clone()), READ_KEYS, is_within),
             (read_only(Operation::Read(scan.clone())), READ_KEYS, is_within),
-            (Query::Logs(range.clone()), READ_KEYS, is_within),
+            (Query::Logs(Box::new(LogQuery::List(range.clone()))), READ_KEYS, is_within),
             (Query::Count(count), READ_KEYS, is_within),
             (Query::Watch(Watch::new(range.clone())), WATCH_KEYS, is_within),
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),

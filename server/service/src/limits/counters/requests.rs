@@ -49,7 +49,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 48] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 51] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -97,6 +97,9 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 48] = [
     (kind::LOG_WRITE, "log_write", Some(LatencyClass::Write)),
     (kind::LOG_READ, "log_read", None),
     (kind::LOG_LIST, "log_list", None),
+    (kind::LOG_CONSUME, "log_consume", None),
+    (kind::LOG_PRODUCERS, "log_producers", None),
+    (kind::LOG_PREVIEW, "log_preview", None),
     (0, UNKNOWN, None),
 ];
 

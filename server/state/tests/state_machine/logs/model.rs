@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use protocol::{LogAction, LogRetention};
 use state::fuzzing::harness::{restore, snapshot, trim};
-use state::{LOG_KEYS, Origin};
+use state::{LOG_KEYS, LOG_LEVEL, Origin, SUPPORTED_LEVEL};
 
 use super::{Pair, append, number};
 
@@ -51,7 +51,8 @@ impl Model {
 }
 
 fn run(seed: u64) {
-    let (mut random, mut pair) = (fastrand::Rng::with_seed(seed), Pair::new());
+    let level = if seed.is_multiple_of(2) { LOG_LEVEL } else { SUPPORTED_LEVEL };
+    let (mut random, mut pair) = (fastrand::Rng::with_seed(seed), Pair::at(level));
     let (mut models, mut late) = (LOGS.map(|_| Model::default()), Vec::new());
     for step in 0..400 {
         let at = random.usize(..LOGS.len());
@@ -111,7 +112,9 @@ fn run(seed: u64) {
     for name in LOGS {
         pair.write(name, [LogAction::Delete]);
     }
-    assert_eq!(pair.node.state.count(LOG_KEYS, None), 0, "no timer or task outlives its log");
+    // The root, and a head and a place in a queue for each marker.
+    let left = if level == LOG_LEVEL { 0 } else { 1 + 2 * LOGS.len() as u64 };
+    assert_eq!(pair.node.state.count(LOG_KEYS, None), left, "no timer or task outlives its log");
 }
 
 #[test]

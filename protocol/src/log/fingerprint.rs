@@ -1,0 +1,38 @@
+//! The fingerprint by which a named producer recognizes its input after a restart.
+
+use bytes::Bytes;
+
+use super::batch::{BatchBuilder, put_number};
+
+/// The maximum size of [`Fingerprint::source`], in bytes.
+pub const FINGERPRINT_SOURCE_BYTES_MAX: usize = 52;
+
+/// Identifies the messages that a named producer has stored. The cluster does not interpret it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Fingerprint {
+    /// The CRC-32 of all messages, each preceded by its length as in a batch. It does not depend on
+    /// how the messages were divided into batches.
+    pub checksum: u32,
+    /// Where the last message came from, such as a file and an offset. It may be empty.
+    pub source: Bytes,
+}
+
+impl Fingerprint {
+    /// Continues `checksum` with one message.
+    pub fn with_message(checksum: u32, message: &[u8]) -> u32 {
+        let mut length = Vec::new();
+        put_number(&mut length, message.len() as u64);
+        continued(continued(checksum, &length), message)
+    }
+
+    /// Continues `checksum` with all messages of a batch.
+    pub fn with_batch(checksum: u32, batch: &BatchBuilder) -> u32 {
+        continued(checksum, batch.packed_messages())
+    }
+}
+
+fn continued(checksum: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(checksum);
+    hasher.update(bytes);
+    hasher.finalize()
+}

@@ -1,0 +1,205 @@
+//! Executes the operations on the cursors of producers and consumers.
+
+use mutant::Mutant;
+use protocol::{CURSOR_WINDOW, CursorKind, Expiry, LOG_CONSUMERS_MAX, position_digits};
+
+use super::{Executed, Execution};
+use crate::keys::Keys;
+use crate::log_format::{Cursor, Head, LogKey, LogKeys, Part, SavedFingerprint};
+use crate::log_view::{LogView, inline};
+use crate::operation::{LogOpcode, LogOperation, Operations};
+use crate::outcome::AbortReason;
+
+/// How long the cursor of a producer without a name outlives its last use.
+const UNNAMED_TTL_MS: u64 = 3_600_000;
+
+/// Returns the cursor that a transaction advances, and the sequence number of the advance. Returns
+/// `None` if the transaction has no advance, or its epoch is not current.
+pub(crate) fn advanced_cursor(keys: &Keys, operations: Operations<'_>) -> Option<(Cursor, u64)> {
+    let advance =
+        operations.log_operations().next().filter(|it| it.opcode == LogOpcode::Advance)?;
+    let [epoch, sequence, _] = advance.arguments;
+    let cursor = read_cursor(keys, &cursor_key(&advance, epoch)).filter(|it| it.epoch == epoch)?;
+    Some((cursor, sequence))
+}
+
+/// Detects a retried cursor advance. Returns the first position that the original transaction
+/// appended, or 0 if it appended nothing. Returns `None` if this is not a known retry.
+pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Option<u64> {
+    let (cursor, sequence) = advanced_cursor(keys, operations)?;
+    let age = usize::try_from(cursor.sequence.checked_sub(sequence)?.checked_sub(1)?).ok()?;
+    cursor.positions.get(age).copied().filter(|_| !mutant::is(Mutant::LogBatchRepeated))
+}
+
+impl Execution<'_, '_> {
+    pub(super) fn open_cursor(
+        &mut self,
+        operation: &LogOperation<'_>,
+        stored: Option<Head>,
+    ) -> Executed {
+        let ((log, part), epoch) = (operation.target(), self.edit.revision());
+        let head = self.head_for_cursor(operation, stored)?;
+        let previous = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
+        let progress = match (previous, part) {
+            (Some(cursor), _) => cursor.progress,
+            (None, Part::Cursor(CursorKind::Consumer, _)) => {
+                self.resolve_position(log, head, operation.arguments[0])?
+            }
+            (None, _) => 0,
+        };
+        *self.first_position = Some(progress);
+        self.put_cursor(operation, Cursor { epoch, progress, ..Cursor::default() })?;
+        self.announce_consumer(operation, head);
+        Ok(())
+    }
+
+    /// Requires: the advance is not [repeated](repeated_advance).
+    pub(super) fn advance_cursor(&mut self, operation: &LogOperation<'_>) -> Executed {
+        let [epoch, sequence, progress] = operation.arguments;
+        let is_current =
+            |it: &Cursor| it.epoch != 0 && it.epoch == epoch || mutant::is(Mutant::LogEpochIgnored);
+        let cursor = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
+        let (log, part) = operation.target();
+        let Some(mut cursor) = cursor.filter(is_current) else {
+            // An unnamed producer reacts to `Fenced` by opening a new cursor.
+            let is_replaced = matches!(part, Part::Cursor(_, []))
+                && self.view(log).is_none_or(|view| !view.exists() || view.id() > epoch);
+            return Err(if is_replaced { AbortReason::LogReplaced } else { AbortReason::Fenced });
+        };
+        // Store the actual first position instead of 0. Position 0 always means the current
+        // beginning, so a consumer that kept it would not notice a trim.
+        let progress = match (part, progress) {
+            (Part::Cursor(CursorKind::Consumer, _), 0) => {
+                self.view(log).map_or(0, |it| it.beginning())
+            }
+            _ => progress,
+        };
+        match sequence.checked_sub(cursor.sequence) {
+            Some(0) => {}
+            Some(ahead) if ahead < CURSOR_WINDOW as u64 => return Err(AbortReason::OutOfOrder),
+            None if mutant::is(Mutant::LogBatchRepeated) => return Ok(()),
+            Some(_) | None => return Err(AbortReason::Fenced),
+        }
+        if matches!(part, Part::Cursor(CursorKind::Consumer, _)) && self.has_level_13() {
+            self.check_reached(log, progress)?;
+        }
+        let mut operations = self.transaction.operations.log_operations();
+        let append = operations.find(|it| it.opcode == LogOpcode::Append);
+        cursor.positions.rotate_right(1);
+        cursor.positions[0] =
+            append.map_or(0, |it| (it.highest_position() + 1).saturating_sub(it.messages()));
+        self.put_cursor(
+            operation,
+            Cursor { sequence: sequence.saturating_add(1), progress, ..cursor },
+        )
+    }
+
+    pub(super) fn move_consumer(
+        &mut self,
+        operation: &LogOperation<'_>,
+        stored: Option<Head>,
+    ) -> Executed {
+        let head = self.head_for_cursor(operation, stored)?;
+        let progress = self.resolve_position(operation.target().0, head, operation.arguments[0])?;
+        self.put_cursor(operation, Cursor { progress, ..Cursor::default() })?;
+        self.announce_consumer(operation, head);
+        Ok(())
+    }
+
+    pub(super) fn forget_cursor(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) {
+        let key = cursor_key(operation, operation.arguments[0]);
+        let Some(head) = stored.filter(|_| self.edit.keys().item(&key).is_some()) else { return };
+        self.edit.delete(&key);
+        if let (log, Part::Cursor(CursorKind::Producer, name @ [_, ..])) = operation.target()
+            && self.has_level_13()
+        {
+            self.edit.delete(&log.fingerprint(name));
+        }
+        self.announce_consumer(operation, head);
+    }
+
+    pub(super) fn save_fingerprint(
+        &mut self,
+        operation: &LogOperation<'_>,
+        stored: Option<Head>,
+    ) -> Executed {
+        let (log, Part::Fingerprint(name)) = operation.target() else {
+            unreachable!("the operation is valid")
+        };
+        let producer = log.cursor(CursorKind::Producer, name);
+        stored.and(self.edit.keys().item(&producer)).ok_or(AbortReason::Fenced)?;
+        let [count, checksum, _] = operation.arguments;
+        let checksum = u32::try_from(checksum).expect("the operation is valid");
+        let fingerprint = SavedFingerprint { count, checksum, source: operation.value };
+        self.put_inline(operation.key, &fingerprint.encode());
+        Ok(())
+    }
+
+    pub(super) fn put_cursor(&mut self, operation: &LogOperation<'_>, cursor: Cursor) -> Executed {
+        let ((log, part), key) = (operation.target(), cursor_key(operation, cursor.epoch));
+        if let Part::Cursor(kind @ CursorKind::Consumer, _) = part
+            && self.edit.keys().item(&key).is_none()
+            && self.view(log).is_some_and(|view| view.count_cursors(kind) >= LOG_CONSUMERS_MAX)
+        {
+            return Err(AbortReason::TooManyConsumers);
+        }
+        let expires = Expiry::Time(self.edit.ms().saturating_add(UNNAMED_TTL_MS));
+        let end = if key.len() > operation.key.len() { expires } else { Expiry::Never };
+        self.put_expiring(&key, &cursor.encode(), end);
+        Ok(())
+    }
+
+    /// Returns the head under which a cursor is stored. A producer creates its log, whereas a consumer
+    /// of a log that does not exist gets only a marker.
+    fn head_for_cursor(
+        &mut self,
+        operation: &LogOperation<'_>,
+        stored: Option<Head>,
+    ) -> Executed<Head> {
+        match stored {
+            _ if !self.announces(operation) => self.create_log(operation.target().0, stored),
+            Some(head) if head.is_restoring => Err(AbortReason::LogRestoring),
+            Some(head) => Ok(head),
+            None => self.create_root().map(|()| Head { is_marker: true, ..Head::default() }),
+        }
+    }
+
+    /// Writes the head after a consumer was opened, moved or forgotten. Waiting reads watch the head
+    /// but not the cursors, so this ends the read of a fenced consumer, and a commit wakes no reader.
+    fn announce_consumer(&mut self, operation: &LogOperation<'_>, head: Head) {
+        let log = operation.target().0;
+        match (self.announces(operation), head.is_marker) {
+            (true, true) => self.put_marker(log, head),
+            (true, false) => self.put_head(log, head),
+            (false, _) => {}
+        }
+    }
+
+    fn announces(&self, operation: &LogOperation<'_>) -> bool {
+        matches!(operation.target().1, Part::Cursor(CursorKind::Consumer, _)) && self.has_level_13()
+    }
+
+    /// Returns the position that a consumer is set to: 0 means the beginning, and `u64::MAX` the end.
+    fn resolve_position(&self, log: LogKeys<'_>, head: Head, position: u64) -> Executed<u64> {
+        let view = LogView::with_head(self.edit.keys(), log, head);
+        match position {
+            0 => Ok(view.beginning()),
+            u64::MAX => Ok(view.end()),
+            _ => self.check_reached(log, position).map(|()| position),
+        }
+    }
+}
+
+/// Returns the key of the cursor that an operation names. The key of an unnamed producer ends with
+/// its `epoch`.
+fn cursor_key(operation: &LogOperation<'_>, epoch: u64) -> LogKey {
+    let mut key = LogKey::from_slice(operation.key);
+    if let (_, Part::Cursor(_, [])) = operation.target() {
+        key.extend_from_slice(&position_digits(epoch));
+    }
+    key
+}
+
+fn read_cursor(keys: &Keys, key: &[u8]) -> Option<Cursor> {
+    Cursor::decode(inline(keys.item(key)?))
+}

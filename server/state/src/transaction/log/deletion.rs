@@ -1,0 +1,145 @@
+//! Deletes logs, and keeps the *markers* of logs that do not exist.
+//!
+//! A marker is a head that records the last position of a deleted log, so that readers learn that
+//! they have missed messages. It also holds the consumers that had unread messages, and those that
+//! wait for the log. A log that is created again continues from its marker.
+//!
+//! Invariants:
+//! - Each marker is in exactly one [queue](MarkerQueue), under the revision in its head.
+//! - A queue stays within its limit, which is part of the format.
+//! - The horizon is at least the last position of every evicted marker.
+
+use protocol::CursorKind;
+
+use super::{Executed, Execution};
+use crate::budget::Progress;
+use crate::keys::DeleteSet;
+use crate::log_format::{Cursor, Head, LOG_KEYS, LogKeys, MarkerQueue, horizon_key, parse_queued};
+use crate::log_view::{LogView, log_horizon};
+use crate::operation::LocatedOperation;
+use crate::outcome::AbortReason;
+use crate::rbac::RESERVED_KEYS;
+
+/// The limit of each queue of deleted logs.
+const DELETED_MARKERS_MAX: u64 = 1_000;
+/// The number of missing logs that consumers can wait for. Beyond it, the oldest ones are fenced.
+const AWAITED_MARKERS_MAX: u64 = 10_000;
+
+impl Execution<'_, '_> {
+    pub(super) fn delete_log(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        log: LogKeys<'_>,
+        keeps_available: bool,
+    ) -> Executed<Progress> {
+        if self.edit.keys().item(LOG_KEYS).is_none() {
+            return Ok(Progress::Whole);
+        }
+        if let Some(view) = self.view(log).filter(LogView::exists) {
+            if keeps_available && !view.is_restoring() {
+                return Err(AbortReason::LogExists);
+            }
+            let (due_ms, Head { deleted, deleted_ms, .. }) =
+                (view.due_ms(), view.head_from(u64::MAX));
+            self.move_timer(log, due_ms, None);
+            if deleted > 0 && self.has_level_13() {
+                self.keep_unread_consumers(log, deleted);
+                let marker = Head {
+                    deleted,
+                    deleted_ms,
+                    is_marker: true,
+                    is_inherited: true,
+                    ..Head::default()
+                };
+                self.put_marker(log, marker);
+            } else {
+                self.edit.delete(&log.head());
+            }
+        }
+        let ([start, end], [_, producers]) = (log.all(), log.cursors(CursorKind::Consumer));
+        let progress = if self.view(log).is_some() {
+            self.delete_ranges(placed, &[log.tasks(), [start, log.head()], [producers, end]])
+        } else {
+            self.delete_ranges(placed, &[log.tasks(), [start, end]])
+        };
+        if progress == Progress::Whole {
+            self.delete_unused_root();
+        }
+        Ok(progress)
+    }
+
+    /// Stores a marker at the end of the queue that its consumers determine, or removes it if it has
+    /// nothing to record.
+    pub(super) fn put_marker(&mut self, log: LogKeys<'_>, marker: Head) {
+        let view = LogView::with_head(self.edit.keys(), log, marker);
+        let lowest = view.cursors(CursorKind::Consumer, &[]).map(|(_, it)| it.progress).min();
+        let (queue, limit) = match lowest {
+            None if marker.deleted == 0 => {
+                self.remove_marker(log, marker);
+                return self.delete_unused_root();
+            }
+            None => (MarkerQueue::Deleted, DELETED_MARKERS_MAX),
+            Some(position) if position <= marker.deleted => {
+                (MarkerQueue::Missed, DELETED_MARKERS_MAX)
+            }
+            Some(_) => (MarkerQueue::Awaited, AWAITED_MARKERS_MAX),
+        };
+        self.dequeue_marker(log, marker);
+        let [start, end] = queue.bounds();
+        if self.edit.keys().count(&start, Some(&end)) >= limit {
+            self.evict_oldest(&start, &end);
+        }
+        let id = self.edit.revision();
+        self.put_head(log, Head { id, ..marker });
+        self.put_inline(&log.queued(queue, id), &[]);
+    }
+
+    /// Deletes a marker with its consumers.
+    pub(super) fn remove_marker(&mut self, log: LogKeys<'_>, marker: Head) {
+        self.dequeue_marker(log, marker);
+        let [start, end] = log.all();
+        self.visited.0 += self.edit.delete_first(DeleteSet::Range(&start, Some(&end)), u64::MAX);
+    }
+
+    pub(super) fn dequeue_marker(&mut self, log: LogKeys<'_>, marker: Head) {
+        for queue in MarkerQueue::ALL {
+            self.edit.delete(&log.queued(queue, marker.id));
+        }
+    }
+
+    /// Fences the consumers that have not read the message at `last`, and deletes the others.
+    fn keep_unread_consumers(&mut self, log: LogKeys<'_>, last: u64) {
+        let view = self.view(log).expect("the log exists");
+        let consumers: Vec<_> = view.cursors(CursorKind::Consumer, &[]).collect();
+        for (name, Cursor { progress, .. }) in consumers {
+            let key = log.cursor(CursorKind::Consumer, &name);
+            // An earlier release may have stored 0, which means the beginning and is never missed.
+            let progress = progress.max(1);
+            if progress <= last {
+                self.put_inline(&key, &Cursor { progress, ..Cursor::default() }.encode());
+            } else {
+                self.edit.delete(&key);
+            }
+        }
+    }
+
+    fn evict_oldest(&mut self, start: &[u8], end: &[u8]) {
+        let Some((key, _)) = self.edit.keys().range(start, Some(end)).next() else { return };
+        let key = key.to_vec();
+        self.edit.delete(&key);
+        let Some(log) = parse_queued(&key) else { return };
+        let Some(marker) = self.view(log).map(|it| it.head).filter(|it| it.is_marker) else {
+            return;
+        };
+        if marker.deleted > log_horizon(self.edit.keys()) {
+            self.put_inline(&horizon_key(), &marker.deleted.to_le_bytes());
+        }
+        self.remove_marker(log, marker);
+    }
+
+    fn delete_unused_root(&mut self) {
+        if self.edit.keys().count(LOG_KEYS, Some(RESERVED_KEYS)) == 1 {
+            self.edit.delete(LOG_KEYS);
+        }
+    }
+}
