@@ -12,6 +12,8 @@ const (
 	// failover.
 	retryBackoffMax     = 80 * time.Millisecond
 	reconnectBackoffMax = 500 * time.Millisecond
+	// shortageBackoffMax is long because a write that exceeds a quota still enters the Raft log.
+	shortageBackoffMax = 2 * time.Second
 )
 
 // backoff returns a delay that doubles with each consecutive failure up to limit, less up to half

@@ -26,6 +26,7 @@ const (
 // The values of operation.outlasts. A login fails between the two steps of a rotation.
 var (
 	loginGap           = []Code{ErrUnauthenticated}
+	shortage           = []Code{ErrResourceExhausted}
 	loginGapOrShortage = []Code{ErrUnauthenticated, ErrResourceExhausted}
 )
 
@@ -201,10 +202,17 @@ func (c *call) run(ctx context.Context) *Error {
 	if c.detached {
 		ctx, c.canceled, c.deadline = context.Background(), nil, time.Time{}
 	}
-	for {
+	for refusals := 0; ; refusals++ {
 		err := c.try(ctx)
-		if err == nil || !slices.Contains(c.outlasts, err.Code) ||
-			!sleep(c.scope, reconnectBackoffMax) || c.interrupted(ctx) {
+		if err == nil || !slices.Contains(c.outlasts, err.Code) {
+			return err
+		}
+		delay := reconnectBackoffMax
+		if err.Code == ErrResourceExhausted {
+			// The first delay is at most 160 ms.
+			delay = backoff(refusals+5, shortageBackoffMax)
+		}
+		if c.lastFailure = err; !c.sleep(delay) || c.interrupted(ctx) {
 			return err
 		}
 	}
@@ -213,7 +221,7 @@ func (c *call) run(ctx context.Context) *Error {
 // try repeats attempts until the call has a reply, or an error that the protocol calls final.
 func (c *call) try(ctx context.Context) *Error {
 	for {
-		if c.turn != nil && !c.wait(c.turn.ready()) {
+		if c.turn != nil && !c.turn.await(c.wait) {
 			return c.interruption(ctx, "the previous batch")
 		}
 		conn, err := c.connect(ctx)
@@ -223,6 +231,9 @@ func (c *call) try(ctx context.Context) *Error {
 		failure := c.exchange(conn)
 		if failure == nil {
 			return nil
+		}
+		if c.turn != nil {
+			c.turn.failed.Store(true)
 		}
 		c.maybeDone = c.maybeDone || failure.Certainty == Unknown && c.effect != readOnly
 		switch {
@@ -337,6 +348,13 @@ func (c *call) wait(ch <-chan struct{}) bool {
 	case <-scope:
 	}
 	return false
+}
+
+// sleep waits for d. It returns false if the call is interrupted first.
+func (c *call) sleep(d time.Duration) bool {
+	elapsed := make(chan struct{})
+	defer time.AfterFunc(d, func() { close(elapsed) }).Stop()
+	return c.wait(elapsed)
 }
 
 func (c *call) interrupted(ctx context.Context) bool {

@@ -33,7 +33,7 @@ type Client struct {
 	// now is a clock that counts suspensions.
 	now func() time.Duration
 
-	// open ends when Close begins, and life when it has closed the sessions.
+	// open ends when Close has flushed the producers, and life when it has closed the sessions.
 	open, life context.Context
 	beginClose context.CancelCauseFunc
 	endLife    context.CancelCauseFunc
@@ -42,6 +42,7 @@ type Client struct {
 	data, reads, control, keepAlives *lane
 	lockWaits, watches               *pool
 
+	producers producerSet
 	endpoints endpoints
 	names     names
 	grace     loginGrace
@@ -89,10 +90,16 @@ func New(config Config) (*Client, error) {
 	return c, nil
 }
 
-// Close fails the calls in progress with [ErrClosed], closes the sessions, which releases their
+// Close first closes the producers, and waits until their messages are stored or their timeouts
+// end. If a producer fails, or has failed without a call returning that error, Close returns an
+// error with the number of unsent messages.
+//
+// It then fails the calls in progress with [ErrClosed], closes the sessions, which releases their
 // locks, and closes the connections. If the cluster does not respond within 5 s, Close returns an
 // error, and the remaining sessions expire by their TTL.
 func (c *Client) Close() error {
+	// A producer's batches may require a lock, so they go before the sessions.
+	first := c.producers.close()
 	closed := closedError("the client is closed")
 	c.beginClose(closed)
 	ctx, cancel := context.WithTimeout(c.life, min(c.timeout, closeTimeout))
@@ -101,7 +108,6 @@ func (c *Client) Close() error {
 	for _, s := range c.openSessions() {
 		closing = append(closing, s.startClose())
 	}
-	var first error
 	for _, t := range closing {
 		if err := c.await(ctx, t, "a session to close"); first == nil {
 			first = err

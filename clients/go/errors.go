@@ -12,9 +12,10 @@ import (
 type Error struct {
 	Code Code
 	// Certainty states whether the request took effect. A failed read is always NotDone.
-	Certainty Certainty
-	Message   string
-	cause     error
+	Certainty    Certainty
+	Message      string
+	cause        error
+	lastPosition *uint64
 }
 
 // Certainty states whether a failed request took effect.
@@ -112,6 +113,15 @@ func CertaintyOf(err error) Certainty {
 		return e.Certainty
 	}
 	return Unknown
+}
+
+// LastPositionOf returns the last position of the log if err is the failure of an [ExpectLast]. It
+// returns false for any other error, including a failed condition on a key.
+func LastPositionOf(err error) (position uint64, ok bool) {
+	if e := (*Error)(nil); errors.As(err, &e) && e.lastPosition != nil {
+		return *e.lastPosition, true
+	}
+	return 0, false
 }
 
 // Error returns the message, the code and the certainty.

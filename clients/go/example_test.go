@@ -1,6 +1,7 @@
 package holdfast_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -168,13 +169,17 @@ func ExampleProducer() {
 	lines := client.Log("lines")
 
 	// The second run resumes after the lines that the first one has stored.
-	for _, input := range [][]string{{"one", "two"}, {"one", "two", "three"}} {
+	for _, input := range []string{"one\ntwo", "one\ntwo\nthree"} {
 		producer, err := lines.NewProducer(ctx, holdfast.ProducerOptions{Name: "import"})
 		if err != nil {
 			log.Fatal(err)
 		}
-		for _, line := range input[producer.ResumedCount():] {
-			if _, err := producer.Send(ctx, []byte(line)); err != nil {
+		rest, err := producer.Resume(bytes.SplitSeq([]byte(input), []byte("\n")))
+		if err != nil {
+			log.Fatal(err)
+		}
+		for line := range rest {
+			if _, err := producer.Send(ctx, line); err != nil {
 				log.Fatal(err)
 			}
 		}

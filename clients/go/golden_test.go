@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	goldenDir = "../../protocol/tests/golden"
-	goldenID  = 0x0102030405060708
+	goldenDir      = "../../protocol/tests/golden"
+	goldenID       = 0x0102030405060708
+	goldenChecksum = 0xb8525202
 )
 
 var goldenCluster = clusterID{0xff, 0xee, 0xdd, 0xcc, 0xbb, 0xaa, 0x99, 0x88, 0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11}
@@ -53,31 +54,38 @@ func goldenRequests() map[string]request {
 	}
 	messages, billing := [][]byte{[]byte("paid"), nil, []byte("sent")}, cursor{true, "billing", 9}
 	toOrders, later := WithAppend("orders", messages...), time.Now().Add(time.Second)
+	produce := with(orders(logOp{tag: logAdvance, cursor: cursor{false, "shop", 9}, sequence: 2, number: 13}), toOrders)
+	withFingerprint := orders(produce.logOps[0], produce.logOps[1], logOp{tag: logSaveFingerprint, cursor: cursor{name: "shop"}, number: 13, checksum: goldenChecksum})
 	return map[string]request{
 		"log_append":       with(orders(), toOrders),
 		"log_append_after": with(orders(), toOrders, ExpectLast(9), WithOps(Require(Holds("job", 41)))),
 		"log_open":         orders(logOp{tag: logOpen, cursor: billing}),
-		"log_produce":      with(orders(logOp{tag: logAdvance, cursor: cursor{false, "shop", 9}, sequence: 2, number: 13}), toOrders),
+		"log_produce":      produce,
 		"log_commit": with(orders(logOp{tag: logAdvance, cursor: billing, sequence: 2, number: 13}),
 			WithOps(OpPut("city", berlin)), WithAppend("invoices", messages...)),
-		"log_move":           orders(logOp{tag: logMove, cursor: billing, number: 11}),
-		"log_forget":         orders(logOp{tag: logForget, cursor: cursor{epoch: 9}}),
-		"log_trim":           orders(logOp{tag: logTrim, number: 11}),
-		"log_retain":         orders(logOp{tag: logRetain, retention: Retention{time.Minute, 1 << 30}}),
-		"log_delete":         orders(logOp{tag: logDelete}),
-		"log_read_beginning": logReadRequest{log: "orders"},
-		"log_read_position":  logReadRequest{"orders", 7, FromPosition(11), later},
-		"log_read_time":      logReadRequest{log: "orders", start: FromTime(time.UnixMilli(1_700_000_000_000))},
-		"log_read_end":       logReadRequest{"orders", 0, FromEnd(), later},
-		"log_list":           logListRequest{Prefix("or")},
+		"log_move":                orders(logOp{tag: logMove, cursor: billing, number: 11}),
+		"log_forget":              orders(logOp{tag: logForget, cursor: cursor{epoch: 9}}),
+		"log_trim":                orders(logOp{tag: logTrim, number: 11}),
+		"log_retain":              orders(logOp{tag: logRetain, retention: Retention{time.Minute, 1 << 30}}),
+		"log_delete":              orders(logOp{tag: logDelete}),
+		"log_read_beginning":      logReadRequest{log: "orders"},
+		"log_read_position":       logReadRequest{"orders", 7, FromPosition(11), later, nil},
+		"log_read_time":           logReadRequest{log: "orders", start: FromTime(time.UnixMilli(1_700_000_000_000))},
+		"log_read_end":            logReadRequest{"orders", 0, FromEnd(), later, nil},
+		"log_limit":               orders(logOp{tag: logLimit, retention: Retention{Age: time.Minute}}),
+		"log_consume":             logReadRequest{"orders", 7, FromPosition(11), later, &billing},
+		"log_producers":           logProducersRequest{"orders", Key("shop")},
+		"log_produce_fingerprint": withFingerprint,
+		"log_list":                logListRequest{Prefix("or")},
 
-		"hello_version_10":            helloRequest{1, versionMax, nil, "golden", login{}},
+		"hello_version_10":            helloRequest{1, 10, nil, "golden", login{}},
 		"hello_any_cluster":           helloRequest{1, 1, nil, "golden", login{}},
 		"hello_one_cluster":           helloRequest{1, 1, &goldenCluster, "golden", login{}},
 		"hello_version_8":             helloRequest{1, 8, nil, "golden", login{}},
 		"hello_version_9":             helloRequest{1, 9, nil, "golden", login{}},
 		"ping":                        emptyRequest(wire.Ping),
 		"status":                      emptyRequest(wire.Status),
+		"figures":                     emptyRequest(wire.Figures),
 		"put":                         putRequest{"city", berlin},
 		"put_in_session":              putRequest{"city", berlin},
 		"delete":                      deleteRequest{"city"},
@@ -87,6 +95,7 @@ func goldenRequests() map[string]request {
 		"compare_and_set_value":       compareRequest{key: "city", expect: ExpectValue(bonn), value: berlin},
 		"compare_and_delete_revision": compareRequest{key: "city", expect: ExpectRevision(9), deletes: true},
 		"transaction_on_values":       txnRequest{Require(EveryValue(jobs, Equal, []byte("done")))},
+		"transaction_on_counter":      txnRequest{Require(Counter("stock", Greater, -1))},
 		"transaction": txnRequest{
 			Require(Holds("job", 41)),
 			If(Value("city", Equal, bonn), Version(jobs, Less, 5), CreateRevision(jobs, Greater, 1), ModRevision(jobs, NotEqual, 9)).
@@ -160,7 +169,9 @@ var decoders = map[wire.Kind]func(*wire.Decoder) any{
 	wire.LockGranted: anyReply(decodeGrant), wire.LockNotAcquired: anyReply(decodeGrant),
 	wire.LockReleased: anyReply(decodeLockReleased), wire.LockState: anyReply(decodeLockState),
 	wire.LogWritten: anyReply(decodeLogWritten), wire.LogPage: anyReply(decodeUnpackedPage),
-	wire.LogStatuses: anyReply(decodeLogList), wire.Error: anyReply(decodeRefusal),
+	wire.LogStatuses: anyReply(decodeLogList), wire.LogDescriptions: anyReply(decodeLogList),
+	wire.LogProducerList: anyReply(decodeProducerPage), wire.FigureList: anyReply(decodeFigures),
+	wire.Error: anyReply(decodeRefusal),
 }
 
 type unpackedPage struct {
@@ -186,22 +197,32 @@ func goldenReplies() map[string]any {
 	message := func(position uint64, after time.Duration, value string) Message {
 		return Message{position, at.Add(after * time.Millisecond), []byte(value)}
 	}
+	list := func(missed bool) logList {
+		return logList{true, []LogStatus{{
+			Name: "orders", First: 11, Last: 303, Messages: 6, Bytes: 45, Retention: Retention{time.Minute, 1 << 30},
+			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4, missed}},
+		}}}
+	}
+	changed, last := notDone(ErrConditionFailed, "the log has changed"), uint64(303)
+	changed.lastPosition = &last
 	return map[string]any{
 		"log_written": logWritten{12, 10, 1 << 20},
 		"log_page": unpackedPage{7, 304, true, []Message{
 			message(11, -1000, ""), message(12, -1000, "sent"), message(300, 0, "done"),
 			message(301, 5, "paid"), message(302, 5, ""), message(303, 5, "sent"),
 		}},
-		"log_page_empty": unpackedPage{next: 1},
-		"log_statuses": logList{true, []LogStatus{{
-			Name: "orders", First: 11, Last: 303, Messages: 6, Bytes: 45, Retention: Retention{time.Minute, 1 << 30},
-			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4}},
-		}}},
+		"log_page_empty":   unpackedPage{next: 1},
+		"log_statuses":     list(false),
+		"log_descriptions": list(true),
+		"log_producer_list": producerPage{true, []storedProducer{
+			{ProducerStatus: ProducerStatus{"old", 2}}, {ProducerStatus{"shop", 13}, fingerprint{goldenChecksum, true}},
+		}},
 
 		"welcome":                welcome{1, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
 		"welcome_version_5":      welcome{5, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
 		"welcome_without_leader": welcome{1, goldenCluster, 1, nil, 1_060_864, 4096, 16 << 20},
 		"node_status":            nodeStatus{leader, []member{{2, "127.0.0.1:7412"}, {3, "127.0.0.1:7413"}, {4, "127.0.0.1:7414"}, {5, "127.0.0.1:7415"}}},
+		"figure_list":            map[string]uint64{"history_revision": 4, "history_ms": 90_000},
 		"put_done":               uint64(12),
 		"deleted":                DeleteResult{Revision: 12, Deleted: 3},
 		"compared_swapped":       CompareResult{Swapped: true, Revision: 12, ModRevision: 12},
@@ -223,20 +244,21 @@ func goldenReplies() map[string]any {
 			{Revision: 9, Key: "city", Item: item("city", "Bonn"), Time: at, User: "ada"},
 			{Revision: 11, Key: "city", Previous: item("city", "Bonn"), Time: at, User: "ada"},
 		}},
-		"events_none":       batch{upto: Position{Revision: 12}, events: []Event{}},
-		"reader_list":       []ReaderOffset{{"index", 9}},
-		"watch_progressed":  uint64(12),
-		"session_opened":    sessionOpened{5, 10 * time.Second},
-		"session_alive":     uint64(10_000),
-		"session_closed":    true,
-		"lock_granted":      grant{true, 41},
-		"lock_not_acquired": grant{},
-		"lock_released":     struct{}{},
-		"lock_state_held":   LockState{Revision: 12, Held: true, Session: 5, Token: 41, Waiters: 2},
-		"lock_state_free":   LockState{Revision: 12},
-		"error_not_leader":  refusal{err: notDone(ErrNotLeader, "node 2 at 127.0.0.1:7401 leads")},
-		"error_retry_after": refusal{notDone(ErrTooManyRequests, "slow down"), 100 * time.Millisecond},
-		"error_unknown":     refusal{err: &Error{Code: ErrLeadershipLost, Message: "a new leader came"}},
+		"events_none":         batch{upto: Position{Revision: 12}, events: []Event{}},
+		"reader_list":         []ReaderOffset{{"index", 9}},
+		"watch_progressed":    uint64(12),
+		"session_opened":      sessionOpened{5, 10 * time.Second},
+		"session_alive":       uint64(10_000),
+		"session_closed":      true,
+		"lock_granted":        grant{true, 41},
+		"lock_not_acquired":   grant{},
+		"lock_released":       struct{}{},
+		"lock_state_held":     LockState{Revision: 12, Held: true, Session: 5, Token: 41, Waiters: 2},
+		"lock_state_free":     LockState{Revision: 12},
+		"error_not_leader":    refusal{err: notDone(ErrNotLeader, "node 2 at 127.0.0.1:7401 leads")},
+		"error_retry_after":   refusal{notDone(ErrTooManyRequests, "slow down"), 100 * time.Millisecond},
+		"error_last_position": refusal{err: changed},
+		"error_unknown":       refusal{err: &Error{Code: ErrLeadershipLost, Message: "a new leader came"}},
 	}
 }
 
@@ -255,7 +277,8 @@ func TestGoldenRepliesDecode(t *testing.T) {
 			t.Errorf("%s: %v\n got %+v\nwant %+v", name, err, got, want)
 		}
 		for size := range len(frame.Body) {
-			if _, err := decodeFrame(frame.Kind, frame.Body[:size], decoders[frame.Kind]); err == nil {
+			lacksOnlyExtension := name == "error_last_position" && size == len(frame.Body)-(2+4+8)
+			if _, err := decodeFrame(frame.Kind, frame.Body[:size], decoders[frame.Kind]); err == nil && !lacksOnlyExtension {
 				t.Errorf("%s decodes without its last %d bytes", name, len(frame.Body)-size)
 			}
 		}

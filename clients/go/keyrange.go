@@ -10,6 +10,8 @@ import (
 type KeyRange struct {
 	start, end string
 	unbounded  bool
+	// emptyPrefix is set if the range has all keys although the caller has not said so.
+	emptyPrefix bool
 }
 
 // Key returns the range that contains only key.
@@ -21,14 +23,15 @@ func Key(key string) KeyRange {
 	return Between(key, key+"\x00")
 }
 
-// Prefix returns the range of the keys that start with prefix.
+// Prefix returns the range of the keys that start with prefix. A delete refuses the empty prefix,
+// which is usually an unset variable; use [AllKeys] to delete all keys.
 func Prefix(prefix string) KeyRange {
 	for i := len(prefix) - 1; i >= 0; i-- {
 		if prefix[i] != 0xff {
 			return Between(prefix, prefix[:i]+string([]byte{prefix[i] + 1}))
 		}
 	}
-	return From(prefix)
+	return KeyRange{start: prefix, unbounded: true, emptyPrefix: prefix == ""}
 }
 
 // Between returns the range that includes start and excludes end.
@@ -51,6 +54,14 @@ func (r KeyRange) String() string {
 		return fmt.Sprintf("[%q, end)", r.start)
 	}
 	return fmt.Sprintf("[%q, %q)", r.start, r.end)
+}
+
+// checkDelete returns why a delete must refuse the range, or nil.
+func (r KeyRange) checkDelete() error {
+	if r.emptyPrefix {
+		return notDone(ErrBadRequest, "a delete of the empty prefix would delete all keys; use AllKeys if you intend that")
+	}
+	return nil
 }
 
 func (r KeyRange) encode(e *wire.Encoder) {

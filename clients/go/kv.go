@@ -78,8 +78,11 @@ func (kv KV) Delete(ctx context.Context, key string) (DeleteResult, error) {
 	return do(ctx, kv.write(deleteRequest{key}), decodeDeleted)
 }
 
-// DeleteRange atomically deletes any number of keys.
+// DeleteRange atomically deletes any number of keys. It refuses an empty [Prefix].
 func (kv KV) DeleteRange(ctx context.Context, keys KeyRange) (DeleteResult, error) {
+	if err := keys.checkDelete(); err != nil {
+		return DeleteResult{}, err
+	}
 	return do(ctx, kv.write(deleteRangeRequest{keys}), decodeDeleted)
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast.invalid/holdfast"
+	"holdfast.invalid/holdfast/holdfasttest"
 )
 
 func TestRangeIsReadInPagesAtOneRevision(t *testing.T) {
@@ -40,6 +41,63 @@ func TestBoundsOfRangesHoldForAnyBytes(t *testing.T) {
 	equal(t, must(client.Count(ctx, holdfast.Prefix(p+"\x7f\xff"))), 2)
 	equal(t, must(client.DeleteRange(ctx, holdfast.Key(longest))).Deleted, 1)
 	equal(t, must(client.DeleteRange(ctx, holdfast.KeyRange{})).Deleted, 0)
+}
+
+// A prefix from an unset variable deleted all keys.
+func TestDeleteRefusesAnEmptyPrefix(t *testing.T) {
+	t.Parallel()
+	ctx, client := withDeadline(t), holdfasttest.New(t, holdfasttest.Options{}).Client(t)
+	for _, key := range []string{"a", "b", "\xff\xff"} {
+		must(client.Put(ctx, key, nil))
+	}
+	unset := holdfast.OpDelete(holdfast.Prefix(""))
+	fails(t, errorOf(client.DeleteRange(ctx, holdfast.Prefix(""))), holdfast.ErrBadRequest)
+	fails(t, errorOf(client.Txn(ctx, holdfast.If().Then(unset))), holdfast.ErrBadRequest)
+	fails(t, errorOf(client.Log("log").AppendWith(ctx, [][]byte{nil}, holdfast.WithOps(unset))), holdfast.ErrBadRequest)
+	equal(t, must(client.Count(ctx, holdfast.Prefix(""))), 3)
+	for _, named := range []holdfast.KeyRange{holdfast.Prefix("\xff"), holdfast.From("b"), holdfast.AllKeys()} {
+		equal(t, must(client.DeleteRange(ctx, named)).Deleted, 1)
+	}
+}
+
+func TestRangeFailsIfItsRevisionIsCompacted(t *testing.T) {
+	t.Parallel()
+	ctx, client := withDeadline(t), holdfasttest.New(t, holdfasttest.Options{}).Client(t)
+	for _, key := range []string{"a", "b", "c"} {
+		must(client.Put(ctx, key, make([]byte, 400<<10)))
+	}
+	var err error
+	for _, err = range client.Pages(ctx, holdfast.AllKeys()) {
+		must(client.Compact(ctx, must(client.Put(ctx, "c", nil))))
+	}
+	fails(t, err, holdfast.ErrCompacted)
+}
+
+// A compaction discarded changes that a stopped backup agent needed.
+func TestCompactSparesTheChangesOfNamedReadersUnlessForced(t *testing.T) {
+	t.Parallel()
+	ctx, client := withDeadline(t), holdfasttest.New(t, holdfasttest.Options{}).Client(t)
+	put := func() uint64 { return must(client.Put(ctx, "key", nil)) }
+	read, unread := put(), put()
+	check(client.CommitOffset(ctx, "backup", read))
+	fails(t, errorOf(client.Compact(ctx, put())), holdfast.ErrConditionFailed)
+	equal(t, must(client.Compact(ctx, unread)), unread)
+	must(client.ForceCompact(ctx, put()))
+	// The reader has lost its changes, and delays no further compaction.
+	must(client.Compact(ctx, put()))
+}
+
+// Conditions compared counters only as bytes, so that a stock of 9 was above 10.
+func TestCounterComparesNumbers(t *testing.T) {
+	ctx, client, p := setUp(t)
+	holds := func(relation holdfast.Relation, n int64) bool {
+		return must(client.Txn(ctx, holdfast.If(holdfast.Counter(p, relation, n)))).Results[0].Held
+	}
+	equal(t, holds(holdfast.Equal, 0), true)
+	must(client.Add(ctx, p, 9))
+	equal(t, [3]bool{holds(holdfast.Greater, 10), holds(holdfast.Less, 10), holds(holdfast.Greater, -10)}, [3]bool{false, true, true})
+	must(client.Put(ctx, p, []byte("nine")))
+	fails(t, errorOf(client.Txn(ctx, holdfast.Require(holdfast.Counter(p, holdfast.Equal, 9)))), holdfast.ErrNotACounter)
 }
 
 func TestItemHasItsLifetime(t *testing.T) {

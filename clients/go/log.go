@@ -43,16 +43,28 @@ type ConsumerStatus struct {
 	Name string
 	// Position is where the consumer continues, and Lag the number of retained messages from there.
 	Position, Lag uint64
+	// Missed reports whether messages that the consumer had not committed were discarded.
+	Missed bool
+}
+
+// ProducerStatus is the progress of a named producer.
+type ProducerStatus struct {
+	Name string
+	// Count is the number of messages that were stored under the name.
+	Count uint64
 }
 
 // Retention has the limits beyond which the cluster trims a log, in whole batches and regardless of
-// its consumers. A limit of 0 is no limit.
+// its consumers. In a [LogStatus], 0 is no limit. In [Log.Retain], 0 keeps the current limit.
 type Retention struct {
 	// Age is how long a message is retained at least.
 	Age time.Duration
 	// Bytes limits the size of the log. The newest batch is retained even if it is larger.
 	Bytes uint64
 }
+
+// Unlimited removes a limit in [Log.Retain], as the Age or the Bytes of a [Retention].
+const Unlimited = math.MaxInt64
 
 // Log returns the log with this name, without contacting the cluster. The writes of a session's log
 // take effect exactly once. Its producers, readers and consumers do not depend on the session.
@@ -117,6 +129,7 @@ func (o expectLast) applyToAppend(r *logWriteRequest)   { r.logOps[0].last = (*u
 
 // ExpectLast fails the append with [ErrConditionFailed] unless the last message that was appended
 // to the log has this position. Position 0 expects that the log has never had a message.
+// [LastPositionOf] returns the actual position from the error.
 func ExpectLast(position uint64) AppendOption { return expectLast(position) }
 
 // Append atomically appends one or more messages at consecutive positions, and returns the first
@@ -148,26 +161,55 @@ func (l Log) Status(ctx context.Context) (*LogStatus, error) {
 	return &logs[0], nil
 }
 
+// Producers lists the named producers, sorted by name, without fencing them.
+func (l Log) Producers(ctx context.Context) ([]ProducerStatus, error) {
+	var producers []ProducerStatus
+	for names := AllKeys(); ; {
+		page, err := l.producerPage(ctx, names)
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range page.producers {
+			producers = append(producers, p.ProducerStatus)
+		}
+		if !page.more {
+			return producers, nil
+		}
+		names.start = producers[len(producers)-1].Name + "\x00"
+	}
+}
+
 // Trim discards the messages whose positions are below before.
 func (l Log) Trim(ctx context.Context, before uint64) error {
 	return l.change(ctx, logOp{tag: logTrim, number: before})
 }
 
-// Retain replaces both retention limits, and applies them at once.
+// Retain sets the retention limits that are not 0, and applies them at once. It keeps a limit that
+// is 0, and removes one that is [Unlimited].
 func (l Log) Retain(ctx context.Context, retention Retention) error {
-	if retention.Age < 0 {
-		return notDone(ErrBadRequest, "the retention age %v is negative; use 0 for no limit", retention.Age)
+	switch {
+	case retention.Age < 0:
+		return notDone(ErrBadRequest, "the retention age %v is negative; use Unlimited to remove the limit", retention.Age)
+	case retention == Retention{}:
+		return notDone(ErrBadRequest, "the retention has no limit to change; set Age or Bytes, to Unlimited to remove a limit")
+	case retention.Age == 0 || retention.Bytes == 0:
+		return l.change(ctx, logOp{tag: logLimit, retention: retention})
 	}
 	return l.change(ctx, logOp{tag: logRetain, retention: retention})
 }
 
-// Delete deletes the log with its retention, producers and consumers. A missing log is not an error.
+// Delete deletes the log with its retention and producers. A reader or consumer with unread
+// messages gets [ErrMessagesMissed], even if the log is created again. A missing log is not an error.
 func (l Log) Delete(ctx context.Context) error { return l.change(ctx, logOp{tag: logDelete}) }
 
 // MoveConsumer sets the position of a consumer, and fences its running instance.
 func (l Log) MoveConsumer(ctx context.Context, name string, to LogStart) error {
 	position := to.number
 	switch to.tag {
+	case startPosition:
+		if position == positionUnresolved {
+			return notDone(ErrBadRequest, "%d is the position of a reader whose start is not resolved; use FromEnd for the end", position)
+		}
 	case startEnd:
 		position = math.MaxUint64
 	case startTime:
@@ -196,8 +238,10 @@ func (l Log) ForgetProducer(ctx context.Context, name string) error {
 func (l Log) withoutSession() Log { return l.kv.client.Log(l.name) }
 
 // open starts a new epoch of a cursor. The revision in the reply is the epoch.
-func (l Log) open(ctx context.Context, c cursor) (logWritten, error) {
-	return l.write(ctx, logWriteRequest{logOps: []logOp{{log: l.name, tag: logOpen, cursor: c}}})
+func (l Log) open(ctx context.Context, c cursor, outlasts ...Code) (logWritten, error) {
+	op := l.writeOperation(logWriteRequest{logOps: []logOp{{log: l.name, tag: logOpen, cursor: c}}})
+	op.outlasts = outlasts
+	return do(ctx, op, decodeLogWritten)
 }
 
 func (l Log) change(ctx context.Context, op logOp) error {
@@ -208,8 +252,8 @@ func (l Log) change(ctx context.Context, op logOp) error {
 
 func (l Log) write(ctx context.Context, req logWriteRequest) (logWritten, error) {
 	switch all := traitsOf(req.ops); {
-	case all.invalid:
-		return logWritten{}, notDone(ErrBadRequest, "an operation of the write is nil")
+	case all.invalid != nil:
+		return logWritten{}, all.invalid
 	case all.reads || all.appends || all.sequential || all.depth > 0:
 		return logWritten{}, notDone(ErrBadRequest, "a write of a log cannot have If, a read, OpAppend or OpPutSequential")
 	}
@@ -218,7 +262,11 @@ func (l Log) write(ctx context.Context, req logWriteRequest) (logWritten, error)
 
 func (l Log) writeOperation(req logWriteRequest) operation {
 	op := l.kv.write(req)
-	if op.version = versionLogs; req.isRepeatable() {
+	op.version = traitsOf(req.ops).version
+	for i := range req.logOps {
+		op.version = max(op.version, req.logOps[i].version())
+	}
+	if req.isRepeatable() {
 		op.effect = idempotent
 	}
 	return op
@@ -226,7 +274,9 @@ func (l Log) writeOperation(req logWriteRequest) operation {
 
 func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
 	op, client := l.kv.read(req), l.kv.client
-	op.version = versionLogs
+	if op.version = versionLogs; req.consumer != nil {
+		op.version = versionChecks
+	}
 	if op.waits = !req.waitUntil.IsZero(); op.waits {
 		op.lane = client.watches.take()
 		defer client.watches.put(op.lane)
@@ -235,4 +285,10 @@ func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
 		defer cancel()
 	}
 	return do(ctx, op, decodeLogPage)
+}
+
+func (l Log) producerPage(ctx context.Context, names KeyRange) (producerPage, error) {
+	op := l.kv.read(logProducersRequest{l.name, names})
+	op.version = versionChecks
+	return do(ctx, op, decodeProducerPage)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"time"
 )
 
@@ -13,6 +14,8 @@ const (
 	pollMax = 30 * time.Second
 	// pollRetryPeriod is how long after its start the retries of a long poll still wait.
 	pollRetryPeriod = time.Second
+	// positionUnresolved is the position of a reader that has not found its start yet.
+	positionUnresolved uint64 = math.MaxUint64
 )
 
 // Message is a message of a [Log].
@@ -44,11 +47,11 @@ func FromBeginning() LogStart { return LogStart{} }
 // FromPosition starts at the first message with this or a higher position; 0 is the beginning.
 func FromPosition(position uint64) LogStart { return LogStart{startPosition, position} }
 
-// FromTime starts at the first retained message that was stored in or after the millisecond of t.
+// FromTime starts at the first message that was stored in or after the millisecond of t. Reads fail
+// with [ErrMessagesMissed] if such a message was discarded.
 func FromTime(t time.Time) LogStart { return LogStart{startTime, uint64(max(t.UnixMilli(), 0))} }
 
-// FromEnd starts after the last message. A reader determines that place in its first call, for
-// which [LogReader.TryNext] avoids a wait.
+// FromEnd starts after the message that is the last one while the reader is opened.
 func FromEnd() LogStart { return LogStart{tag: startEnd} }
 
 // LogReader delivers each message of a log once and in order, across failovers. It needs no Close,
@@ -72,6 +75,8 @@ type LogReader struct {
 	read, poll *fetch
 	// ended is the error of a consumer's failed commit.
 	ended error
+	// openFailure is the error of NewReader, until a call has returned it.
+	openFailure error
 }
 
 // A fetch reads one page in the background.
@@ -81,14 +86,34 @@ type fetch struct {
 	page   logPage
 }
 
-// NewReader returns a reader of the log, without contacting the cluster.
+// NewReader returns a reader of the log. It contacts the cluster only for [FromEnd], and then waits
+// for up to [Config.Timeout]. If that fails, the reader's first call returns the error, and a later
+// one starts at the end that the log has by then. Use [Log.OpenReader] to pass a context.
 func (l Log) NewReader(start LogStart) *LogReader {
+	r := l.newReader(start)
+	r.openFailure = r.fixEnd(context.Background())
+	return r
+}
+
+// OpenReader is like [Log.NewReader], but fails if it cannot determine the end for [FromEnd].
+func (l Log) OpenReader(ctx context.Context, start LogStart) (*LogReader, error) {
+	r := l.newReader(start)
+	if err := r.fixEnd(ctx); err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+func (l Log) newReader(start LogStart) *LogReader {
 	r := &LogReader{
 		log: l, messagesMax: readMessagesDefault, bytesMax: readBytesDefault,
 		request: logReadRequest{log: l.name, start: start},
 	}
-	if start.tag == startPosition {
+	switch start.tag {
+	case startPosition:
 		r.position = start.number
+	case startTime, startEnd:
+		r.position = positionUnresolved
 	}
 	return r
 }
@@ -122,7 +147,7 @@ func (r *LogReader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 }
 
 // Position returns the position from which another reader continues after the delivered messages.
-// It is 0 before the first reply, unless the reader has started at a position.
+// Until a start at a time or at the end is resolved, it is [math.MaxUint64], which is no valid start.
 func (r *LogReader) Position() uint64 { return r.position }
 
 // SkipMissed continues at the oldest retained message after [ErrMessagesMissed]. Otherwise it has
@@ -132,6 +157,20 @@ func (r *LogReader) SkipMissed() {
 		r.missed, r.atEnd, r.position = false, false, 0
 		r.continueAt(0, FromBeginning())
 	}
+}
+
+// fixEnd replaces a start at the end with the current position of the end.
+func (r *LogReader) fixEnd(ctx context.Context) error {
+	if r.request.start.tag != startEnd {
+		return nil
+	}
+	page, err := r.log.read(ctx, r.request)
+	if failure := (*Error)(nil); errors.As(err, &failure) {
+		failure.Message = "cannot determine the end of log " + r.log.name + ": " + failure.Message
+		return failure
+	}
+	r.accept(page)
+	return nil
 }
 
 func (r *LogReader) next(ctx context.Context, wait bool) ([]Message, error) {
@@ -166,6 +205,10 @@ func (r *LogReader) take() Message {
 func (r *LogReader) fill(ctx context.Context, wait bool) error {
 	if r.ended != nil {
 		return r.ended
+	}
+	if err := r.openFailure; err != nil {
+		r.openFailure = nil
+		return err
 	}
 	for ctx.Err() == nil {
 		if len(r.page.batches) > 0 {
@@ -240,8 +283,9 @@ func (r *LogReader) startFetch(polls bool) *fetch {
 	return f
 }
 
-// Consumer is a [LogReader] whose position the cluster stores under a name. A newer consumer with
-// that name fences it: it can still read, but its commits fail with [ErrFenced].
+// Consumer is a [LogReader] whose position the cluster stores under a name. Once it is moved,
+// forgotten or replaced by a newer consumer, its commits and its reads from the cluster fail with
+// [ErrFenced], and a waiting call ends at once.
 type Consumer struct {
 	LogReader
 	cursor cursor
@@ -249,7 +293,8 @@ type Consumer struct {
 	commits uint64
 }
 
-// NewConsumer opens a consumer at its last commit, or at the beginning if the name is new.
+// NewConsumer opens a consumer at its last commit, or at the beginning if the name is new. It does
+// not create the log.
 func (l Log) NewConsumer(ctx context.Context, name string) (*Consumer, error) {
 	l, c := l.withoutSession(), cursor{isConsumer: true, name: name}
 	opened, err := l.open(ctx, c)
@@ -257,7 +302,9 @@ func (l Log) NewConsumer(ctx context.Context, name string) (*Consumer, error) {
 		return nil, err
 	}
 	c.epoch = opened.revision
-	return &Consumer{LogReader: *l.NewReader(FromPosition(opened.number)), cursor: c}, nil
+	reader := l.newReader(FromPosition(opened.number))
+	reader.request.consumer = &c
+	return &Consumer{LogReader: *reader, cursor: c}, nil
 }
 
 // Commit stores the position after the delivered messages, atomically with the changes in options.

@@ -1,8 +1,11 @@
 package holdfast_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"math"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -204,4 +207,121 @@ func TestMovedConsumerStartsAtItsNewPlace(t *testing.T) {
 	}
 	check(log.ForgetConsumer(ctx, "billing"))
 	equal(t, len(must(log.Status(ctx)).Consumers), 0)
+}
+
+// Closing a client discarded the messages of its producers, and returned no error.
+func TestClientCloseStoresMessagesBeforeItReleasesLocks(t *testing.T) {
+	ctx, client, p := setUp(t)
+	closing := connect()
+	lock := must(closing.Lock(ctx, p, longTTL))
+	producer := must(closing.Log(p).NewProducer(ctx, holdfast.ProducerOptions{Require: []holdfast.Cond{lock.Held()}}))
+	for range 1000 {
+		must(producer.Send(ctx, make([]byte, 1000)))
+	}
+	check(closing.Close())
+	equal(t, must(client.Log(p).Status(ctx)).Messages, 1000)
+	fails(t, errorOf(producer.Send(ctx, nil)), holdfast.ErrClosed)
+	check(producer.Close(ctx))
+}
+
+// A named producer skipped the start of a new input, because it knew only a count.
+func TestResumeAcceptsOnlyTheStoredInput(t *testing.T) {
+	ctx, client, p := setUp(t)
+	log := client.Log(p)
+	store := func(input string) error {
+		producer := must(log.NewProducer(ctx, holdfast.ProducerOptions{Name: "import"}))
+		rest, err := producer.Resume(bytes.SplitSeq([]byte(input), []byte(",")))
+		if err != nil {
+			return err
+		}
+		for message := range rest {
+			must(producer.Send(ctx, message))
+		}
+		return producer.Close(ctx)
+	}
+	check(store("a,bc"))
+	for _, other := range []string{"a", "a,bd,e", "ab,c,e", "bc,a,e"} {
+		fails(t, store(other), holdfast.ErrConditionFailed)
+	}
+	check(store("a,bc,,d"))
+	check(store("a,bc,,d,e"))
+	equal(t, texts(log.NewReader(holdfast.FromBeginning()).Next(ctx)), []string{"a", "bc", "", "d", "e"})
+
+	late := must(log.NewProducer(ctx, holdfast.ProducerOptions{Name: "late"}))
+	must(late.Send(ctx, make([]byte, late.MessageBytesMax())))
+	fails(t, errorOf(late.Resume(slices.Values([][]byte{}))), holdfast.ErrBadRequest)
+	// Only opening a producer showed its count, and that fenced it.
+	check(late.Flush(ctx))
+	equal(t, must(log.Producers(ctx)), []holdfast.ProducerStatus{{Name: "import", Count: 5}, {Name: "late", Count: 1}})
+	must(late.Send(ctx, nil))
+	check(late.Close(ctx))
+}
+
+// A reader determined the end in its first call, and missed the messages until then.
+func TestReaderFromTheEndGetsAllMessagesAfterItsCreation(t *testing.T) {
+	ctx, client, p := setUp(t)
+	log := client.Log(p)
+	for _, value := range []string{"creates the log", "follows a message"} {
+		readers := []*holdfast.LogReader{log.NewReader(holdfast.FromEnd()), must(log.OpenReader(ctx, holdfast.FromEnd()))}
+		readers = append(readers, log.NewReader(holdfast.FromPosition(readers[0].Position())))
+		must(log.Append(ctx, []byte(value)))
+		for _, reader := range readers {
+			equal(t, texts(reader.TryNext(ctx)), []string{value})
+		}
+	}
+	unresolved := log.NewReader(holdfast.FromTime(time.Now())).Position()
+	equal(t, unresolved, math.MaxUint64)
+	fails(t, errorOf(log.NewReader(holdfast.FromPosition(unresolved)).TryNext(ctx)), holdfast.ErrFutureRevision)
+	fails(t, log.MoveConsumer(ctx, "billing", holdfast.FromPosition(unresolved)), holdfast.ErrBadRequest)
+}
+
+// A replaced consumer kept receiving messages, and repeated their effects.
+func TestReplacedConsumerCannotRead(t *testing.T) {
+	ctx, client, p := setUp(t)
+	log := client.Log(p)
+	old := must(log.NewConsumer(ctx, "billing"))
+	must(log.NewConsumer(ctx, "billing"))
+	must(log.Append(ctx, []byte("a")))
+	fails(t, errorOf(old.Next(ctx)), holdfast.ErrFenced)
+}
+
+// An overtaken consumer had the same status as one that had read everything.
+func TestStatusMarksAConsumerThatHasMissedMessages(t *testing.T) {
+	ctx, client, p := setUp(t)
+	log := client.Log(p)
+	position := must(log.Append(ctx, []byte("a")))
+	check(log.MoveConsumer(ctx, "current", holdfast.FromEnd()))
+	check(log.MoveConsumer(ctx, "overtaken", holdfast.FromBeginning()))
+	check(log.Trim(ctx, position+1))
+	consumers := must(log.Status(ctx)).Consumers
+	equal(t, [2]bool{consumers[0].Missed, consumers[1].Missed}, [2]bool{false, true})
+}
+
+// Setting one limit removed the other.
+func TestRetainKeepsAnOmittedLimit(t *testing.T) {
+	ctx, client, p := setUp(t)
+	log := client.Log(p)
+	for _, step := range [][2]holdfast.Retention{
+		{{Bytes: 1000}, {Bytes: 1000}},
+		{{Age: time.Hour}, {Age: time.Hour, Bytes: 1000}},
+		{{Bytes: holdfast.Unlimited}, {Age: time.Hour}},
+		{{Age: holdfast.Unlimited, Bytes: 5}, {Bytes: 5}},
+	} {
+		check(log.Retain(ctx, step[0]))
+		equal(t, must(log.Status(ctx)).Retention, step[1])
+	}
+	fails(t, log.Retain(ctx, holdfast.Retention{}), holdfast.ErrBadRequest)
+}
+
+// Only the message told a concurrent writer from a failed condition on a key.
+func TestFailedExpectLastHasTheLastPosition(t *testing.T) {
+	ctx, client, p := setUp(t)
+	log, one := client.Log(p), [][]byte{nil}
+	last := must(log.Append(ctx, nil))
+	position, ok := holdfast.LastPositionOf(errorOf(log.AppendWith(ctx, one, holdfast.ExpectLast(0))))
+	equal(t, [2]any{position, ok}, [2]any{last, true})
+	err := errorOf(log.AppendWith(ctx, one, holdfast.ExpectLast(last), holdfast.WithOps(holdfast.Require(holdfast.Exists(p)))))
+	fails(t, err, holdfast.ErrConditionFailed)
+	_, ok = holdfast.LastPositionOf(err)
+	equal(t, ok, false)
 }

@@ -21,6 +21,8 @@ const (
 	logTrim
 	logRetain
 	logDelete
+	logSaveFingerprint = 12
+	logLimit           = 13
 )
 
 // A cursor is the record of a producer or a consumer in a log. Each open starts a new epoch.
@@ -38,8 +40,9 @@ type logOp struct {
 	cursor cursor
 	// sequence counts the earlier advances of the cursor's epoch.
 	sequence uint64
-	// number is the progress of an advance, or the position of a move or a trim.
+	// number is the progress of an advance or a fingerprint, or the position of a move or a trim.
 	number    uint64
+	checksum  uint32
 	batch     []byte
 	last      *uint64
 	retention Retention
@@ -70,9 +73,47 @@ func (o *logOp) encode(e *wire.Encoder) {
 	case logTrim:
 		e.Uint64(o.number)
 	case logRetain:
-		e.Uint64(millis(o.retention.Age))
-		e.Uint64(o.retention.Bytes)
+		for _, limit := range o.retention.limits() {
+			e.Uint64(*limit)
+		}
+	case logLimit:
+		for _, limit := range o.retention.limits() {
+			if e.Bool(limit != nil); limit != nil {
+				e.Uint64(*limit)
+			}
+		}
+	case logSaveFingerprint:
+		e.String(o.cursor.name)
+		e.Uint64(o.number)
+		e.Uint32(o.checksum)
+		e.Bytes(nil) // The source, which only the CLI uses.
 	}
+}
+
+// version returns the lowest protocol version with which the operation is of use.
+func (o *logOp) version() uint16 {
+	// An open fences its predecessor, so it must fail if the consumer's reads or the named
+	// producer's batches would.
+	if o.tag == logSaveFingerprint || o.tag == logLimit || o.tag == logOpen && o.cursor.name != "" {
+		return versionChecks
+	}
+	return versionLogs
+}
+
+// limits returns the age in milliseconds and the bytes of a change: nil keeps a limit, and 0 removes it.
+func (r Retention) limits() [2]*uint64 {
+	var limits [2]*uint64
+	if r.Age != 0 {
+		if limits[0] = new(uint64); r.Age != Unlimited {
+			*limits[0] = millis(r.Age)
+		}
+	}
+	if r.Bytes != 0 {
+		if limits[1] = new(uint64); r.Bytes != Unlimited {
+			*limits[1] = r.Bytes
+		}
+	}
+	return limits
 }
 
 // logWriteRequest is an atomic transaction on keys and logs.
@@ -109,9 +150,16 @@ type logReadRequest struct {
 	// waitUntil is zero unless the request is a long poll. An attempt after that time does not
 	// wait, so that a retry cannot outlast the call's deadline on a healthy node.
 	waitUntil time.Time
+	// consumer is nil for a reader. Otherwise the read fails once that cursor is fenced.
+	consumer *cursor
 }
 
-func (logReadRequest) kind() wire.Kind { return wire.LogRead }
+func (r logReadRequest) kind() wire.Kind {
+	if r.consumer != nil {
+		return wire.LogConsume
+	}
+	return wire.LogRead
+}
 
 func (r logReadRequest) encode(e *wire.Encoder) {
 	e.String(r.log)
@@ -120,12 +168,28 @@ func (r logReadRequest) encode(e *wire.Encoder) {
 		e.Uint64(r.start.number)
 	}
 	e.Bool(time.Now().Before(r.waitUntil))
+	if r.consumer != nil {
+		e.String(r.consumer.name)
+		e.Uint64(r.consumer.epoch)
+	}
 }
 
 type logListRequest struct{ names KeyRange }
 
 func (logListRequest) kind() wire.Kind          { return wire.LogList }
 func (r logListRequest) encode(e *wire.Encoder) { r.names.encode(e) }
+
+type logProducersRequest struct {
+	log   string
+	names KeyRange
+}
+
+func (logProducersRequest) kind() wire.Kind { return wire.LogProducers }
+
+func (r logProducersRequest) encode(e *wire.Encoder) {
+	e.String(r.log)
+	r.names.encode(e)
+}
 
 type logWritten struct {
 	revision uint64
@@ -179,7 +243,9 @@ type logList struct {
 
 func decodeLogList(d *wire.Decoder) logList {
 	const statusBytesMin = 65
-	d.Expect(wire.LogStatuses)
+	if d.Kind() != wire.LogDescriptions {
+		d.Expect(wire.LogStatuses)
+	}
 	list := logList{d.Bool(), decodeList(d, statusBytesMin, decodeLogStatus)}
 	if list.more && len(list.logs) == 0 {
 		d.Fail(errors.New("an empty list of logs announces another one"))
@@ -194,7 +260,34 @@ func decodeLogStatus(d *wire.Decoder) LogStatus {
 		Retention: Retention{Age: time.Duration(min(d.Uint64(), ageMsMax)) * time.Millisecond, Bytes: d.Uint64()},
 		Restoring: d.Bool(), Producers: d.Uint64(),
 		Consumers: decodeList(d, consumerBytesMin, func(d *wire.Decoder) ConsumerStatus {
-			return ConsumerStatus{Name: d.Text(), Position: d.Uint64(), Lag: d.Uint64()}
+			return ConsumerStatus{Name: d.Text(), Position: d.Uint64(), Lag: d.Uint64(), Missed: d.Kind() == wire.LogDescriptions && d.Bool()}
 		}),
 	}
+}
+
+type producerPage struct {
+	more      bool
+	producers []storedProducer
+}
+
+type storedProducer struct {
+	ProducerStatus
+	fingerprint fingerprint
+}
+
+func decodeProducerPage(d *wire.Decoder) producerPage {
+	const producerBytesMin = 4 + 8 + 1
+	d.Expect(wire.LogProducerList)
+	page := producerPage{d.Bool(), decodeList(d, producerBytesMin, func(d *wire.Decoder) storedProducer {
+		p := storedProducer{ProducerStatus: ProducerStatus{Name: d.Text(), Count: d.Uint64()}}
+		if d.Bool() {
+			p.fingerprint = fingerprint{d.Uint32(), true}
+			d.Skip(d.Len(1)) // The source.
+		}
+		return p
+	})}
+	if page.more && len(page.producers) == 0 {
+		d.Fail(errEmptyPage)
+	}
+	return page
 }

@@ -3,6 +3,7 @@ package holdfast
 // This file has the operations and conditions of transactions, and their encodings.
 
 import (
+	"cmp"
 	"slices"
 
 	"holdfast.invalid/holdfast/internal/wire"
@@ -17,8 +18,10 @@ type Op interface {
 // traits summarize operations, including nested ones.
 type traits struct {
 	writes, reads, appends, sequential bool
-	// invalid is set if an operation is nil.
-	invalid bool
+	// invalid is why an operation must not be sent.
+	invalid error
+	// version is the lowest protocol version that has the conditions.
+	version uint16
 	// depth is the nesting of branches.
 	depth int
 }
@@ -26,7 +29,7 @@ type traits struct {
 func traitsOf(ops []Op) (all traits) {
 	for _, op := range ops {
 		if op == nil {
-			return traits{invalid: true}
+			return traits{invalid: notDone(ErrBadRequest, "an operation is nil")}
 		}
 		all = all.and(op.traits())
 	}
@@ -36,7 +39,8 @@ func traitsOf(ops []Op) (all traits) {
 func (t traits) and(u traits) traits {
 	return traits{
 		writes: t.writes || u.writes, reads: t.reads || u.reads, appends: t.appends || u.appends,
-		sequential: t.sequential || u.sequential, invalid: t.invalid || u.invalid, depth: max(t.depth, u.depth),
+		sequential: t.sequential || u.sequential, invalid: cmp.Or(t.invalid, u.invalid),
+		version: max(t.version, u.version), depth: max(t.depth, u.depth),
 	}
 }
 
@@ -66,6 +70,9 @@ const (
 type leaf struct {
 	tag    uint8
 	fields func(e *wire.Encoder)
+	// invalid and version are as in traits.
+	invalid error
+	version uint16
 }
 
 // appendOp is a sequential put that makes its transaction an append.
@@ -74,7 +81,10 @@ type appendOp struct{ leaf }
 func (appendOp) traits() traits { return traits{writes: true, appends: true} }
 
 func (l leaf) traits() traits {
-	return traits{writes: l.tag != opRequire && l.tag != opRead, reads: l.tag == opRead, sequential: l.tag == opPutSequential}
+	return traits{
+		writes: l.tag != opRequire && l.tag != opRead, reads: l.tag == opRead, sequential: l.tag == opPutSequential,
+		invalid: l.invalid, version: l.version,
+	}
 }
 
 func (l leaf) encode(e *wire.Encoder) {
@@ -104,15 +114,17 @@ func store(tag uint8, key string, value []byte, options []PutOption) leaf {
 	if len(options) > 0 {
 		life = options[len(options)-1].life
 	}
-	return leaf{tag, func(e *wire.Encoder) {
+	return leaf{tag: tag, fields: func(e *wire.Encoder) {
 		e.String(key)
 		e.Bytes(value)
 		e.Uint64(life)
 	}}
 }
 
-// OpDelete deletes a range. Its result has the number Deleted.
-func OpDelete(keys KeyRange) Op { return leaf{opDelete, keys.encode} }
+// OpDelete deletes a range, which cannot be an empty [Prefix]. Its result has the number Deleted.
+func OpDelete(keys KeyRange) Op {
+	return leaf{tag: opDelete, fields: keys.encode, invalid: keys.checkDelete()}
+}
 
 // OpAdd adds to a counter, as [KV.Add] does. Its result has the Sum.
 func OpAdd(key string, amount int64) Op { return withNumber(opAdd, key, uint64(amount)) }
@@ -122,7 +134,7 @@ func OpAdd(key string, amount int64) Op { return withNumber(opAdd, key, uint64(a
 func OpAdvance(register string, token uint64) Op { return withNumber(opAdvance, register, token) }
 
 func withNumber(tag uint8, key string, number uint64) Op {
-	return leaf{tag, func(e *wire.Encoder) {
+	return leaf{tag: tag, fields: func(e *wire.Encoder) {
 		e.String(key)
 		e.Uint64(number)
 	}}
@@ -132,14 +144,17 @@ func withNumber(tag uint8, key string, number uint64) Op {
 func OpGet(key string) Op { return OpRange(Key(key)) }
 
 // OpRange reads a range, and does not accept [AtRevision]. Its result has the Items, and More if
-// they are incomplete: all reads of a transaction together return at most one page.
+// they are incomplete: all reads of a transaction together return at most one page. If a read
+// without a [Limit] does not fit, a transaction that writes fails with [ErrTooLarge].
 func OpRange(keys KeyRange, options ...RangeOption) Op {
-	return leaf{opRead, newScan(keys, options).encode}
+	return leaf{tag: opRead, fields: newScan(keys, options).encode}
 }
 
 // Require aborts the transaction unless the condition holds after the preceding operations. The
 // error is [ErrConditionFailed], or [ErrNotHolder] for a condition on a lock.
-func Require(condition Cond) Op { return leaf{opRequire, condition.encode} }
+func Require(condition Cond) Op {
+	return leaf{tag: opRequire, fields: condition.encode, version: condition.version()}
+}
 
 // Branch is an [Op] that runs one of two lists of operations.
 type Branch struct {
@@ -149,8 +164,15 @@ type Branch struct {
 }
 
 // If starts a branch, which is taken if all conditions hold before the transaction. Its result has
-// Held, and the Results of the operations that ran.
-func If(conditions ...Cond) Branch { return Branch{conditions: slices.Clone(conditions)} }
+// Held, and the Results of the operations that ran. The transaction fails with [ErrBadRequest] if a
+// condition names a key that an earlier operation has written.
+func If(conditions ...Cond) Branch {
+	b := Branch{conditions: slices.Clone(conditions)}
+	for _, condition := range conditions {
+		b.nested.version = max(b.nested.version, condition.version())
+	}
+	return b
+}
 
 // Then returns the branch with more operations for the case that all conditions hold.
 func (b Branch) Then(ops ...Op) Branch {
@@ -182,7 +204,7 @@ func (b Branch) encode(e *wire.Encoder) {
 // Relation compares what is stored with what a condition gives.
 type Relation uint8
 
-// The relations. Values compare in byte order.
+// The relations.
 const (
 	Equal Relation = iota
 	NotEqual
@@ -209,11 +231,19 @@ const (
 	condModRevision
 	condHolds
 	condEveryValue
+	condCounter
 )
 
-// Value holds if the key exists, and its value has the relation to value.
+// Value holds if the key exists, and its value has the relation to value in byte order. Use
+// [Counter] to compare numbers.
 func Value(key string, relation Relation, value []byte) Cond {
 	return Cond{tag: condValue, relation: relation, name: key, value: value}
+}
+
+// Counter holds if the key's value, as a decimal integer, has the relation to n. A missing key counts
+// as 0, and any other value aborts the transaction with [ErrNotACounter].
+func Counter(key string, relation Relation, n int64) Cond {
+	return Cond{tag: condCounter, relation: relation, name: key, number: uint64(n)}
 }
 
 // EveryValue holds if the range is not empty, and each of its values has the relation to value.
@@ -251,12 +281,20 @@ func (c Cond) bytes() int {
 	return operationBytes + len(c.name) + len(c.keys.start) + len(c.keys.end) + len(c.value)
 }
 
+// version returns the lowest protocol version that has the condition.
+func (c Cond) version() uint16 {
+	if c.tag == condCounter {
+		return versionChecks
+	}
+	return versionMin
+}
+
 func (c Cond) encode(e *wire.Encoder) {
 	e.Uint8(c.tag)
 	if c.tag != condHolds {
 		e.Uint8(uint8(c.relation))
 	}
-	if c.tag == condValue || c.tag == condHolds {
+	if c.tag == condValue || c.tag == condHolds || c.tag == condCounter {
 		e.String(c.name)
 	} else {
 		c.keys.encode(e)

@@ -6,6 +6,7 @@ package holdfast
 //   - Batches get their sequence numbers, and are completed, in the order of their messages.
 //   - At most producerWindow batches are in flight, counted from the oldest incomplete one.
 //   - While the producer has an open batch, it also has a sealed one, whose end will send it.
+//   - A producer with an incomplete batch is in its client's producerSet.
 //   - A buffer is reused only after the last call that refers to it has returned.
 
 import (
@@ -13,6 +14,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"hash/crc32"
 	"slices"
 	"sync"
 	"time"
@@ -31,12 +33,14 @@ const (
 
 // ProducerOptions configures a [Producer]. The zero value is an unnamed producer.
 type ProducerOptions struct {
-	// Name makes the cluster count the producer's messages, so that a successor can resume after a
-	// crash. Opening a producer fences the earlier one with the same name.
+	// Name makes the cluster store the count and a checksum of the producer's messages, so that a
+	// successor can [Producer.Resume] after a crash. Opening a producer fences the earlier one with
+	// the same name.
 	Name string
 	// Require has conditions that must hold for each batch, such as [Lock.Held].
 	Require []Cond
-	// Timeout limits the retries of each batch. The default is 2 minutes.
+	// Timeout limits the retries of each batch, during an outage or while the disk, the memory or a
+	// quota is full. The default is 2 minutes.
 	Timeout time.Duration
 }
 
@@ -48,6 +52,7 @@ type ProducerOptions struct {
 // and calls fail with the same error, and the application must open a new producer.
 type Producer struct {
 	log          Log
+	name         string
 	requirements []Op
 	timeout      time.Duration
 	resumedCount uint64
@@ -58,6 +63,8 @@ type Producer struct {
 
 	mu    sync.Mutex
 	epoch *producerEpoch
+	// fingerprint covers the resumed messages, and the batches that have been sent.
+	fingerprint fingerprint
 	// open is nil, or the batch that takes new messages.
 	open *producerBatch
 	// sealed has the other incomplete batches, oldest first. The first inFlight have been sent.
@@ -66,7 +73,9 @@ type Producer struct {
 	// room is nil, or is closed when a waiting Send should look again.
 	room    chan struct{}
 	failure *Error
-	closed  bool
+	// unsent is the number of accepted messages that have failed.
+	unsent int
+	closed bool
 }
 
 // A producerEpoch is the state that belongs to one open of the producer's cursor.
@@ -81,6 +90,7 @@ type producerEpoch struct {
 }
 
 type producerBatch struct {
+	producer *Producer
 	// builder is nil once the batch is complete, so that receipts do not keep its memory.
 	builder *packed.Builder
 	// deadline is set when the batch is first sent.
@@ -104,7 +114,7 @@ func (l Log) NewProducer(ctx context.Context, options ProducerOptions) (*Produce
 	if options.Timeout < 0 {
 		return nil, notDone(ErrBadRequest, "the producer's timeout %v is negative", options.Timeout)
 	}
-	p := &Producer{log: l.withoutSession(), timeout: cmp.Or(options.Timeout, producerTimeoutDefault)}
+	p := &Producer{log: l.withoutSession(), name: options.Name, timeout: cmp.Or(options.Timeout, producerTimeoutDefault)}
 	opened, err := p.log.open(ctx, cursor{name: options.Name})
 	if err != nil {
 		return nil, err
@@ -117,6 +127,9 @@ func (l Log) NewProducer(ctx context.Context, options ProducerOptions) (*Produce
 	}
 	p.batchBytes, p.messageBytesMax = min(producerBatchBytes, bytesMax), max(bytesMax-packed.OverheadBytes, 0)
 	p.resumedCount, p.epoch = opened.number, newProducerEpoch(options.Name, opened)
+	if p.fingerprint, err = p.loadFingerprint(ctx); err != nil {
+		return nil, err
+	}
 	return p, nil
 }
 
@@ -125,10 +138,6 @@ func newProducerEpoch(name string, opened logWritten) *producerEpoch {
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	return e
 }
-
-// ResumedCount returns the number of messages that were stored under the producer's name when it
-// was opened. An application that repeats its input skips that many. It is 0 without a name.
-func (p *Producer) ResumedCount() uint64 { return p.resumedCount }
 
 // MessageBytesMax returns the size of the largest message that [Producer.Send] accepts.
 func (p *Producer) MessageBytesMax() int { return p.messageBytesMax }
@@ -176,7 +185,7 @@ func (r Receipt) Wait(ctx context.Context) (position uint64, err error) {
 		}
 	}
 	if b.err != nil {
-		return 0, b.err.with(b.err.Certainty)
+		return 0, b.producer.report(b.err)
 	}
 	return b.first + uint64(r.index), nil
 }
@@ -193,7 +202,7 @@ func (p *Producer) Flush(ctx context.Context) error {
 	p.mu.Unlock()
 	switch {
 	case failure != nil:
-		return failure.with(failure.Certainty)
+		return p.report(failure)
 	case last.batch == nil:
 		return nil
 	}
@@ -202,13 +211,9 @@ func (p *Producer) Flush(ctx context.Context) error {
 }
 
 // Close makes later calls of Send fail with [ErrClosed], and flushes the producer. If ctx ends
-// first, the accepted messages remain on their way until the client is closed.
+// first, the accepted messages remain on their way, and [Client.Close] waits for them.
 func (p *Producer) Close(ctx context.Context) error {
-	p.mu.Lock()
-	p.closed = true
-	p.seal()
-	p.wakeSenders()
-	p.mu.Unlock()
+	p.stopAccepting()
 	if err := p.Flush(ctx); err != nil {
 		return err
 	}
@@ -222,6 +227,26 @@ func (p *Producer) Close(ctx context.Context) error {
 		_ = p.log.change(ctx, logOp{tag: logForget, cursor: epoch.cursor})
 	}
 	return nil
+}
+
+func (p *Producer) stopAccepting() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.closed = true
+	p.seal()
+	p.wakeSenders()
+}
+
+func (p *Producer) unsentCount() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.unsent
+}
+
+// report returns the producer's failure for the application, so that the client need not.
+func (p *Producer) report(failure *Error) error {
+	p.log.kv.client.producers.remove(p)
+	return failure.with(failure.Certainty)
 }
 
 // deliver runs the call of one batch.
@@ -241,7 +266,7 @@ func (p *Producer) deliver(ctx context.Context, b *producerBatch, op operation) 
 func (p *Producer) reopen(deadline time.Time) {
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
-	opened, err := p.log.open(ctx, cursor{})
+	opened, err := p.log.open(ctx, cursor{}, shortage...)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if failure := (*Error)(nil); errors.As(err, &failure) {
@@ -261,11 +286,13 @@ func (p *Producer) openBatch(ctx context.Context) (bool, error) {
 	p.seal()
 	switch {
 	case p.failure != nil:
-		return false, p.failure.with(p.failure.Certainty)
+		return false, p.report(p.failure)
 	case p.closed:
 		return false, closedError("the producer is closed")
 	case len(p.sealed) >= producerBatchesMax:
 		return false, p.awaitRoom(ctx)
+	case !p.log.kv.client.producers.add(p):
+		return false, closedError("the client is closed")
 	}
 	builder, ok := p.builders.Get().(*packed.Builder)
 	if !ok {
@@ -275,7 +302,7 @@ func (p *Producer) openBatch(ctx context.Context) (bool, error) {
 		// Batches are filling up, so growing in steps would only add copies.
 		builder.Grow(max(p.batchBytes, 0))
 	}
-	p.open = &producerBatch{builder: builder, done: make(chan struct{})}
+	p.open = &producerBatch{producer: p, builder: builder, done: make(chan struct{})}
 	return true, nil
 }
 
@@ -316,11 +343,17 @@ func (p *Producer) dispatch() {
 			b.deadline = time.Now().Add(p.timeout)
 		}
 		e.progress += uint64(b.builder.Count())
-		op := p.log.writeOperation(logWriteRequest{p.requirements, []logOp{
+		logOps := []logOp{
 			{log: p.log.name, tag: logAdvance, cursor: e.cursor, sequence: e.sequence, number: e.progress},
 			{log: p.log.name, tag: logAppend, batch: b.builder.Finish()},
-		}})
-		op.turn = newTurn(e.lastTurn)
+		}
+		if f := &p.fingerprint; f.known {
+			// Only an unnamed producer dispatches a batch twice.
+			f.checksum = crc32.Update(f.checksum, crc32.IEEETable, b.builder.Messages())
+			logOps = append(logOps, logOp{log: p.log.name, tag: logSaveFingerprint, cursor: e.cursor, number: e.progress, checksum: f.checksum})
+		}
+		op := p.log.writeOperation(logWriteRequest{p.requirements, logOps})
+		op.turn, op.outlasts = newTurn(e.lastTurn), shortage
 		e.sequence, e.lastTurn = e.sequence+1, op.turn
 		go p.deliver(e.ctx, b, op)
 	}
@@ -344,6 +377,9 @@ func (p *Producer) settle() {
 	if p.dispatch(); len(p.sealed) == 0 {
 		p.seal()
 	}
+	if len(p.sealed) == 0 {
+		p.log.kv.client.producers.remove(p)
+	}
 }
 
 // handleFailure ends the epoch after the oldest batch has failed. It acts only when the calls of the
@@ -364,6 +400,7 @@ func (p *Producer) handleFailure(oldest *producerBatch) {
 func (p *Producer) fail(failure *Error) {
 	p.seal()
 	for _, b := range p.sealed {
+		p.unsent += b.builder.Count()
 		b.builder, b.err = nil, failure
 		close(b.done)
 	}

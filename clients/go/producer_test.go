@@ -3,7 +3,9 @@ package holdfast
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -109,7 +111,78 @@ func TestProducerRetriesInOrderAndThenPipelinesAgain(t *testing.T) {
 		sendBatches(t.Context(), p, 2)
 		first.written(9, 10)
 		l.expect(t, 1, 1)[0].written(9, 11)
-		l.expect(t, 1, 2, 3, 4)
+		l.expect(t, 1, 2)[0].written(9, 12)
+		l.expect(t, 1, 3, 4)
+	})
+}
+
+// A brief full disk failed the producer, and dropped its messages.
+func TestProducerWaitsThroughAShortageWithOnlyItsOldestBatch(t *testing.T) {
+	withProducer(t, func(t *testing.T, l *fakeLog, p *Producer) {
+		sendBatches(t.Context(), p, 1)
+		l.expect(t, 1, 0)[0].refuse(ErrResourceExhausted, 0)
+		synctest.Wait()
+		// These batches followed the refused one at once, and the node wrote each of them twice.
+		sendBatches(t.Context(), p, 2)
+		l.expect(t, 1, 0)[0].refuse(ErrResourceExhausted, 0)
+		l.expect(t, 1, 0)[0].written(9, 10)
+		for i, batch := range l.expect(t, 1, 1, 2) {
+			batch.written(9, uint64(11+i))
+		}
+		if err := p.Flush(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestProducerBacksOffDuringAShortageUntilItsTimeout(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		opened, full := func(r fakeRequest) { r.written(1, 0) }, func(r fakeRequest) { r.refuse(ErrResourceExhausted, 0) }
+		n.handle(wire.LogWrite, inTurn(opened, full))
+		p := must(n.client.Log("log").NewProducer(t.Context(), ProducerOptions{}))
+		started := time.Now()
+		sendBatches(t.Context(), p, 1)
+		wantError(t, p.Flush(t.Context()), ErrResourceExhausted, NotDone)
+		took, attempts := time.Since(started), n.count(wire.LogWrite)
+		if took != producerTimeoutDefault || attempts > int(producerTimeoutDefault/time.Second) {
+			t.Errorf("the producer failed after %v and %d attempts", took, attempts)
+		}
+	})
+}
+
+// Closing a client discarded the messages of its producers, and returned no error.
+func TestClientCloseCountsTheMessagesThatItCannotStore(t *testing.T) {
+	withProducer(t, func(t *testing.T, l *fakeLog, p *Producer) {
+		client := p.log.kv.client
+		open := func() *Producer { return must(p.log.NewProducer(t.Context(), ProducerOptions{})) }
+		unreported, reported, idle := open(), open(), open()
+		sendBatches(t.Context(), unreported, 1)
+		l.expect(t, 2, 0)[0].refuse(ErrPermissionDenied, 0)
+		sendBatches(t.Context(), reported, 1)
+		l.expect(t, 3, 0)[0].refuse(ErrPermissionDenied, 0)
+		wantError(t, reported.Flush(t.Context()), ErrPermissionDenied, NotDone)
+		for range 20 {
+			must(p.Send(t.Context(), nil))
+		}
+
+		err := client.Close()
+		wantError(t, err, ErrTimeout, Unknown)
+		if !strings.Contains(fmt.Sprint(err), " 21 unsent messages") {
+			t.Errorf("the error does not count the messages: %v", err)
+		}
+		_, err = idle.Send(t.Context(), nil)
+		wantError(t, err, ErrClosed, NotDone)
+	})
+}
+
+func TestClientDoesNotKeepAnIdleProducer(t *testing.T) {
+	withProducer(t, func(t *testing.T, l *fakeLog, p *Producer) {
+		sendBatches(t.Context(), p, 1)
+		l.expect(t, 1, 0)[0].written(9, 10)
+		synctest.Wait()
+		if len(p.log.kv.client.producers.members) > 0 {
+			t.Error("the client still refers to the producer")
+		}
 	})
 }
 

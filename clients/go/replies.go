@@ -5,6 +5,7 @@ package holdfast
 // decoders rely on.
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -111,7 +112,7 @@ func decodeWelcome(d *wire.Decoder) welcome {
 	keyBytes, valueBytes := int(min(d.Uint32(), keyBytesMax)), int(min(d.Uint32(), valueBytesMax))
 	w.requestBytesMax = valueBytes + 2*keyBytes + slackBytes
 	w.inflightMax, w.inflightBytesMax = int64(d.Uint32()), int64(d.Uint32())
-	d.SkipExtensions()
+	d.Extensions()
 	return w
 }
 
@@ -142,6 +143,16 @@ func decodeNodeStatus(d *wire.Decoder) nodeStatus {
 	})}
 }
 
+func decodeFigures(d *wire.Decoder) map[string]uint64 {
+	d.Expect(wire.FigureList)
+	figures := make(map[string]uint64)
+	for range d.Len(4 + 8) {
+		name := d.Text()
+		figures[name] = d.Uint64()
+	}
+	return figures
+}
+
 // A refusal is an Error reply.
 type refusal struct {
 	err        *Error
@@ -149,6 +160,7 @@ type refusal struct {
 }
 
 func decodeRefusal(d *wire.Decoder) refusal {
+	const lastPositionTag = 1
 	d.Expect(wire.Error)
 	r := refusal{err: &Error{Code: Code(d.Uint16())}}
 	switch d.Uint8() {
@@ -162,7 +174,10 @@ func decodeRefusal(d *wire.Decoder) refusal {
 	if d.Bool() {
 		r.retryAfter = time.Duration(d.Uint32()) * time.Millisecond
 	}
-	d.SkipExtensions()
+	if field := d.Extensions()[lastPositionTag]; len(field) == 8 {
+		last := binary.LittleEndian.Uint64(field)
+		r.err.lastPosition = &last
+	}
 	return r
 }
 

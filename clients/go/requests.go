@@ -15,7 +15,9 @@ const (
 	versionMin    = 8
 	versionAppend = 9
 	versionLogs   = 10
-	versionMax    = 10
+	// versionChecks adds counter conditions, fenced reads, fingerprints and single retention limits.
+	versionChecks = 11
+	versionMax    = 11
 )
 
 // A request is a message to a node.

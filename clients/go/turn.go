@@ -5,45 +5,35 @@ import "sync/atomic"
 // A turn orders the attempts of a call after those of the previous one. A node refuses a producer's
 // batch that overtakes its predecessor, and each refusal pauses the whole connection.
 //
-// A first attempt follows the previous call's latest attempt, so that calls are pipelined. A retry
-// waits until the previous call has ended, so that concurrent retries cannot overtake each other.
+// Calls are pipelined until an attempt fails. The failed call then waits until the previous one has
+// ended, and the next call waits until the failed one has ended.
 type turn struct {
-	// previous is nil if no call precedes this one. Only the call's goroutine uses it and retries.
+	// previous is nil if no call precedes this one. Only the call's goroutine uses it.
 	previous *turn
-	retries  bool
-	// sent is closed unless the call is about to make an attempt.
-	sent  atomic.Pointer[chan struct{}]
-	ended chan struct{}
+	failed   atomic.Bool
+	// sent is closed after the first attempt is submitted, and ended when the call has returned.
+	sent, ended chan struct{}
 }
 
 func newTurn(previous *turn) *turn {
-	t := &turn{previous: previous, ended: make(chan struct{})}
-	t.holdNext()
-	return t
+	return &turn{previous: previous, sent: make(chan struct{}), ended: make(chan struct{})}
 }
 
-// ready returns a channel that is closed when the call may make its next attempt.
-func (t *turn) ready() <-chan struct{} {
-	isRetry := t.retries
-	t.retries = true
-	if isRetry && isClosed(*t.sent.Load()) {
-		t.holdNext()
+// await returns when the call may make its next attempt, or false if wait does.
+func (t *turn) await(wait func(<-chan struct{}) bool) bool {
+	if t.previous == nil {
+		return true
 	}
-	switch {
-	case t.previous == nil:
-		now := make(chan struct{})
-		close(now)
-		return now
-	case isRetry:
-		return t.previous.ended
+	if !wait(t.previous.sent) {
+		return false
 	}
-	return *t.previous.sent.Load()
+	return !t.failed.Load() && !t.previous.failed.Load() || wait(t.previous.ended)
 }
 
 // submitted lets the next call make its first attempt.
 func (t *turn) submitted() {
-	if sent := *t.sent.Load(); !isClosed(sent) {
-		close(sent)
+	if !isClosed(t.sent) {
+		close(t.sent)
 	}
 }
 
@@ -52,9 +42,4 @@ func (t *turn) end() {
 	t.submitted()
 	t.previous = nil
 	close(t.ended)
-}
-
-func (t *turn) holdNext() {
-	sent := make(chan struct{})
-	t.sent.Store(&sent)
 }

@@ -33,16 +33,17 @@ type OpResult struct {
 func (kv KV) Txn(ctx context.Context, ops ...Op) (TxnResult, error) {
 	all := traitsOf(ops)
 	switch {
-	case all.invalid:
-		return TxnResult{}, notDone(ErrBadRequest, "an operation of the transaction is nil")
+	case all.invalid != nil:
+		return TxnResult{}, all.invalid
 	case all.appends && (all.sequential || all.depth > 0):
 		return TxnResult{}, notDone(ErrBadRequest, "OpAppend cannot be combined with If or OpPutSequential; use Require")
 	case all.depth > txnDepthMax:
 		return TxnResult{}, notDone(ErrTooLarge, "the transaction nests %d branches; the limit is %d", all.depth, txnDepthMax)
 	}
 	op := kv.write(txnRequest(ops))
-	if op.largeReply = all.reads; all.appends {
-		op.request, op.version = appendRequest{ops}, versionAppend
+	op.largeReply, op.version = all.reads, all.version
+	if all.appends {
+		op.request, op.version = appendRequest{ops}, max(all.version, versionAppend)
 	}
 	if !all.writes {
 		op.effect, op.session = readOnly, nil

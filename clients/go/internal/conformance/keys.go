@@ -22,7 +22,7 @@ func (d *driver) onKV(ctx context.Context, kv holdfast.KV, r request) (any, erro
 		}
 		return kv.Put(ctx, r.Key, r.value())
 	case "delete":
-		if r.Prefix != nil {
+		if r.Key == "" {
 			result, err := kv.DeleteRange(ctx, r.keyRange())
 			return result.Deleted, err
 		}
@@ -187,6 +187,8 @@ func (r request) condition() holdfast.Cond {
 	switch {
 	case r.Lock != "":
 		return holdfast.Holds(r.Lock, r.Token)
+	case r.Above != nil:
+		return holdfast.Counter(r.Key, holdfast.Greater, *r.Above)
 	case r.Value == nil:
 		return holdfast.Absent(r.Key)
 	}
@@ -206,6 +208,9 @@ func (r request) expect() holdfast.Expect {
 func (r request) keyRange() holdfast.KeyRange {
 	if r.Prefix != nil {
 		return holdfast.Prefix(*r.Prefix)
+	}
+	if r.StartingAt != nil {
+		return holdfast.From(*r.StartingAt)
 	}
 	return holdfast.Key(r.Key)
 }

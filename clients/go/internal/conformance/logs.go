@@ -3,8 +3,10 @@ package main
 // This file has the operations on logs, producers, readers and consumers.
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"slices"
 	"sync"
 	"time"
 
@@ -48,7 +50,21 @@ func (d *driver) onLog(ctx context.Context, log holdfast.Log, r request) (any, e
 	case "trim":
 		return nil, log.Trim(ctx, r.Before)
 	case "retain":
-		return nil, log.Retain(ctx, holdfast.Retention{Age: time.Duration(r.AgeMs) * time.Millisecond, Bytes: r.Bytes})
+		var retention holdfast.Retention
+		if r.AgeMs != nil {
+			retention.Age = cmp.Or(time.Duration(*r.AgeMs)*time.Millisecond, holdfast.Unlimited)
+		}
+		if r.Bytes != nil {
+			retention.Bytes = cmp.Or(*r.Bytes, holdfast.Unlimited)
+		}
+		return nil, log.Retain(ctx, retention)
+	case "producers":
+		producers, err := log.Producers(ctx)
+		all := []any{}
+		for _, p := range producers {
+			all = append(all, map[string]any{"name": p.Name, "count": p.Count})
+		}
+		return all, err
 	case "delete":
 		return nil, log.Delete(ctx)
 	case "move_consumer":
@@ -101,6 +117,16 @@ func (p *producer) execute(ctx context.Context, r request) (any, error) {
 			p.receipts = append(p.receipts, receipt)
 		}
 		return nil, nil
+	case "resume":
+		rest, err := p.Resume(slices.Values(messagesOf(r.Values)))
+		if err != nil {
+			return nil, err
+		}
+		values := []string{}
+		for message := range rest {
+			values = append(values, string(message))
+		}
+		return values, nil
 	case "flush":
 		err := p.Flush(ctx)
 		positions := make([]uint64, len(p.receipts))
@@ -170,7 +196,7 @@ func statusFields(status *holdfast.LogStatus) any {
 	}
 	consumers := []any{}
 	for _, c := range status.Consumers {
-		consumers = append(consumers, map[string]any{"name": c.Name, "position": c.Position, "lag": c.Lag})
+		consumers = append(consumers, map[string]any{"name": c.Name, "position": c.Position, "lag": c.Lag, "missed": c.Missed})
 	}
 	return map[string]any{
 		"first": status.First, "last": status.Last, "messages": status.Messages, "bytes": status.Bytes,

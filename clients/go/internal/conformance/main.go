@@ -37,6 +37,8 @@ type request struct {
 	Keys, Names     []string
 	Expected        any
 	Amount          int64
+	Above           *int64
+	StartingAt      *string `json:"starting_at"`
 	Revision, Token uint64
 	After           *uint64
 	TTL, Seconds    seconds
@@ -49,13 +51,14 @@ type request struct {
 	// Calls is a list for a pipeline, and a number for a burst.
 	Calls json.RawMessage
 
-	Values        []string
-	Before, Bytes uint64
-	AgeMs         int64 `json:"age_ms"`
-	MessagesMax   int   `json:"messages_max"`
-	From, To      start
-	Require       *request
-	Appends       []struct {
+	Values      []string
+	Before      uint64
+	Bytes       *uint64
+	AgeMs       *int64 `json:"age_ms"`
+	MessagesMax int    `json:"messages_max"`
+	From, To    start
+	Require     *request
+	Appends     []struct {
 		Log    string
 		Values []string
 	}
@@ -114,10 +117,15 @@ func outcome(result any, err error) map[string]any {
 	case !errors.As(err, &failure):
 		return map[string]any{"crash": err.Error()}
 	}
-	return map[string]any{"error": map[string]string{
-		"code":      failure.Code.Error(),
-		"certainty": strings.ReplaceAll(failure.Certainty.String(), " ", "_"),
-		"message":   failure.Error(),
+	var lastPosition any
+	if position, ok := holdfast.LastPositionOf(err); ok {
+		lastPosition = position
+	}
+	return map[string]any{"error": map[string]any{
+		"last_position": lastPosition,
+		"code":          failure.Code.Error(),
+		"certainty":     strings.ReplaceAll(failure.Certainty.String(), " ", "_"),
+		"message":       failure.Error(),
 	}}
 }
 

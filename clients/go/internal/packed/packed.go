@@ -58,6 +58,9 @@ func (b *Builder) Count() int { return b.count }
 // Bytes returns an upper bound on the size of the batch.
 func (b *Builder) Bytes() int { return len(b.buf) }
 
+// Messages returns the section of the batch that has the messages with their lengths.
+func (b *Builder) Messages() []byte { return b.buf[min(headerBytesMax, len(b.buf)):] }
+
 // Finish returns the batch, which is valid until the next Add, or nil if it has no message.
 func (b *Builder) Finish() []byte {
 	if b.count == 0 {

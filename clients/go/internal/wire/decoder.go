@@ -91,12 +91,17 @@ func (d *Decoder) Text() string { return string(d.take(d.Len(1))) }
 // Skip reads n bytes of fields that the client does not use.
 func (d *Decoder) Skip(n int) { d.take(n) }
 
-// SkipExtensions reads the extensions at the end of a body. Nodes define none yet.
-func (d *Decoder) SkipExtensions() {
-	for len(d.rest) > 0 {
-		d.Uint16()
-		d.Skip(d.Len(1))
+// Extensions reads the extensions at the end of a body, and returns them by their tags.
+func (d *Decoder) Extensions() map[uint16][]byte {
+	if len(d.rest) == 0 {
+		return nil
 	}
+	extensions := make(map[uint16][]byte)
+	for len(d.rest) > 0 {
+		tag := d.Uint16()
+		extensions[tag] = d.Bytes()
+	}
+	return extensions
 }
 
 var zeros [16]byte

@@ -8,6 +8,7 @@ const (
 	Hello            Kind = 0x01
 	Ping             Kind = 0x02
 	Status           Kind = 0x03
+	Figures          Kind = 0x07
 	Put              Kind = 0x10
 	Delete           Kind = 0x11
 	DeleteRange      Kind = 0x12
@@ -35,6 +36,8 @@ const (
 	LogWrite         Kind = 0x60
 	LogRead          Kind = 0x61
 	LogList          Kind = 0x62
+	LogConsume       Kind = 0x63
+	LogProducers     Kind = 0x64
 )
 
 // The replies to those requests.
@@ -42,6 +45,7 @@ const (
 	Welcome         Kind = 0x81
 	Pong            Kind = 0x82
 	NodeStatus      Kind = 0x83
+	FigureList      Kind = 0x87
 	PutDone         Kind = 0x90
 	Deleted         Kind = 0x91
 	Compared        Kind = 0x93
@@ -66,6 +70,8 @@ const (
 	LogWritten      Kind = 0xe0
 	LogPage         Kind = 0xe1
 	LogStatuses     Kind = 0xe2
+	LogDescriptions Kind = 0xe3
+	LogProducerList Kind = 0xe4
 	Error           Kind = 0xff
 )
 

@@ -68,6 +68,9 @@ func (a adapter) List(ctx context.Context, directory string, _ *store.ReadOption
 	if err != nil {
 		return nil, err
 	}
+	if done.Results[1].More {
+		return nil, errors.New("the directory exceeds one page")
+	}
 	var pairs []*store.KVPair
 	for _, item := range done.Results[1].Items {
 		pairs = append(pairs, pairOf(item))
