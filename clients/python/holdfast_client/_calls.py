@@ -21,6 +21,7 @@ from ._transactions import (
     Append,
     Condition,
     Created,
+    Delete,
     If,
     ModRevision,
     Operation,
@@ -29,8 +30,9 @@ from ._transactions import (
     Require,
     Value,
     appends,
+    flatten,
 )
-from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, Order, RangeItem, range_of, record_position
+from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, OpenRange, Order, RangeItem, range_of, record_position
 from .errors import Code, ConditionFailed, HoldfastError, check
 
 S = TypeVar("S")
@@ -97,10 +99,7 @@ class Writes:
         return (yield from self.write(lambda origin: messages.Put(origin, key, value), timeout, messages.PutDone)).revision
 
     def delete(self, keys: Keys, timeout: Optional[float]) -> Flow[Deleted]:
-        def build(origin: Origin) -> Any:
-            return messages.DeleteRange(origin, keys) if isinstance(keys, KeyRange) else messages.Delete(origin, keys)
-
-        return (yield from self.write(build, timeout, Deleted))
+        return self.write(delete_builder(keys), timeout, Deleted)
 
     def compare_and_set(
         self, key: Text, expected: Expected, value: Optional[Text], timeout: Optional[float], life: int = 0
@@ -143,9 +142,32 @@ class Writes:
         yield from self.transaction([Advance(register, token)], timeout)
 
 
+def delete_builder(keys: Keys) -> Callable[[Origin], Any]:
+    """Returns a function that builds the request of a delete."""
+    _check_deletable(keys)
+    return lambda origin: messages.DeleteRange(origin, keys) if isinstance(keys, KeyRange) else messages.Delete(origin, keys)
+
+
+def check_deletes(operations: Iterable[Operation]) -> None:
+    for operation in flatten(operations):
+        if isinstance(operation, Delete):
+            _check_deletable(operation.keys)
+
+
+def _check_deletable(keys: Keys) -> None:
+    """Refuses a range whose end was omitted. In other libraries, a range with only a start is one key."""
+    if isinstance(keys, KeyRange) and keys.end is None and not isinstance(keys, OpenRange):
+        if keys.start:
+            advice = "pass the key itself to delete one key, or KeyRange.starting_at(key) to delete it and all later keys"
+        else:
+            advice = "its start or prefix is empty too; pass KeyRange.all() to delete all keys"
+        raise HoldfastError(f"cannot delete {keys!r}, which has no end: {advice}", Code.BAD_REQUEST)
+
+
 def transaction_builder(operations: Sequence[Operation]) -> Callable[[Origin], Any]:
     """Returns a function that builds the request of a transaction. A transaction with an `Append` has a request kind of its own."""
     given = tuple(operations)
+    check_deletes(given)
     if not any(map(appends, given)):
         return lambda origin: messages.Transaction(origin, given)
     kinds = set(map(type, given))

@@ -351,6 +351,8 @@ class Writer(Handle[Writes]):
     def delete(self, keys: Keys, *, timeout: Optional[float] = None) -> Deleted:
         """Deletes a key, or all keys of a `KeyRange` atomically. The result is truthy if at least one key was deleted.
 
+        Raises `HoldfastError` for a range without an end, unless it is `KeyRange.all()` or `KeyRange.starting_at(key)`.
+
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Optional
 
-from ._calls import Writes
+from ._calls import Writes, check_deletes
 from ._codec import Text, to_bytes
 from ._core import Core, then
 from ._log_batches import encode_batch
@@ -95,4 +95,5 @@ def key_operations(operations: Iterable[Operation]) -> list[Operation]:
     for operation in given:
         problem = f"a write of a log can have Require, Put, Delete, Add and Advance operations, but not {type(operation).__name__}"
         check(isinstance(operation, (Require, Put, Delete, Add, Advance)), problem)
+    check_deletes(given)
     return given

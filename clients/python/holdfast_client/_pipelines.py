@@ -9,7 +9,7 @@ from typing import Any, Callable, NamedTuple, Optional, cast
 
 from . import _messages as messages
 from ._batches import Part
-from ._calls import Expected, Writes, expect_of, positions_of, transaction_builder
+from ._calls import Expected, Writes, delete_builder, expect_of, positions_of, transaction_builder
 from ._codec import Text, to_bytes
 from ._core import Core
 from ._frames import Body, encode_body
@@ -67,7 +67,7 @@ class PipelineState:
             self._add(new_record(messages.Put, (NO_SESSION, key, value)), PUT)
 
     def delete(self, keys: Keys) -> None:
-        self._add(messages.DeleteRange(NO_SESSION, keys) if isinstance(keys, KeyRange) else messages.Delete(NO_SESSION, keys), DELETED)
+        self._add(delete_builder(keys)(NO_SESSION), DELETED)
 
     def compare_and_set(self, key: Text, expected: Expected, value: Optional[Text]) -> None:
         self._add(messages.CompareAndSet(NO_SESSION, key, expect_of(expected), value), COMPARED)

@@ -5,7 +5,7 @@ A type's position in its union is its tag in the protocol. `Append` has no tag: 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Union
 
@@ -218,7 +218,7 @@ class Put(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """A transaction operation that deletes a key or a `KeyRange`. Its result is `DeletedCount`."""
+    """A transaction operation that deletes a key or a `KeyRange`, like `Client.delete`. Its result is `DeletedCount`."""
 
     keys: Keys
 
@@ -288,6 +288,14 @@ class Append(NamedTuple):
 
 
 Operation = Union[If, Require, Put, Delete, Add, Read, PutSequential, Advance, Append]
+
+
+def flatten(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """Yields the operations, and those in their branches."""
+    for operation in operations:
+        yield operation
+        if isinstance(operation, If):
+            yield from flatten((*operation.then, *operation.otherwise))
 
 
 def appends(operation: Operation) -> bool:

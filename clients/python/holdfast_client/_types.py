@@ -26,7 +26,10 @@ class Order(IntEnum):
 
 
 class KeyRange(NamedTuple):
-    """The keys with `start <= key < end` in byte order. If `end` is `None`, the range has no upper bound."""
+    """The keys with `start <= key < end` in byte order. If `end` is `None`, the range has no upper bound.
+
+    A delete refuses a range without an upper bound, unless it comes from `all` or `starting_at`. It also refuses an empty prefix.
+    """
 
     start: Text = b""
     end: Optional[Text] = None
@@ -34,7 +37,13 @@ class KeyRange(NamedTuple):
     @classmethod
     def all(cls) -> KeyRange:
         """Returns the range of all keys."""
-        return cls()
+        return OpenRange()
+
+    @classmethod
+    def starting_at(cls, start: Text) -> KeyRange:
+        """Returns the range of `start` and all later keys."""
+        # An empty string is probably an unset variable, so it must not permit a delete of all keys.
+        return OpenRange(start) if to_bytes(start) else cls(start)
 
     @classmethod
     def key(cls, key: Text) -> KeyRange:
@@ -46,7 +55,7 @@ class KeyRange(NamedTuple):
         """Returns the range of all keys that start with `prefix`."""
         start = to_bytes(prefix)
         stem = start.rstrip(b"\xff")
-        return cls(start, stem[:-1] + bytes([stem[-1] + 1]) if stem else None)
+        return cls(start, stem[:-1] + bytes([stem[-1] + 1])) if stem else cls.starting_at(start)
 
     def contains(self, key: Text) -> bool:
         """Returns whether `key` is in this range."""
@@ -54,11 +63,17 @@ class KeyRange(NamedTuple):
 
     def after(self, key: bytes) -> KeyRange:
         """Returns the part of this range after `key`, which must be in the range and is excluded."""
-        return KeyRange(key + b"\0", self.end)
+        return type(self)(key + b"\0", self.end)
 
     def before(self, key: bytes) -> KeyRange:
         """Returns the part of this range before `key`, which must be in the range and is excluded."""
         return KeyRange(self.start, key)
+
+
+class OpenRange(KeyRange):
+    """A range for which the application has asked for no upper bound, as opposed to omitting it."""
+
+    __slots__ = ()
 
 
 _RANGE = codec_of(KeyRange)
