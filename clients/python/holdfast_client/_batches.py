@@ -1,4 +1,4 @@
-"""One part of a batch: independent requests that are sent together and retried separately. No I/O and no clock."""
+"""Requests that are sent together, on one connection. No I/O and no clock."""
 
 from __future__ import annotations
 
@@ -24,8 +24,23 @@ def is_read(request: Body) -> bool:
     return request.kind in _READ_KINDS
 
 
+class Followers:
+    """Writes that depend on a request, and follow it in order. Only the request's first attempt carries them, so none overtakes a retry."""
+
+    def __init__(self, writes: Sequence[Any]) -> None:
+        self.unsent = writes
+        self.answers: Sequence[Any] = [None] * len(writes)
+        """The reply or the `Error` of each write; `None` if it was not sent."""
+
+    def absorb(self, answer: Any) -> Any:
+        """Records the result of the first attempt, and returns the answer to the leading request."""
+        first, *self.answers = answer if type(answer) is list else [answer] * (1 + len(self.unsent))
+        self.unsent = ()
+        return first
+
+
 class Part:
-    """As many requests from the front of a batch as its queue admits at once."""
+    """As many requests from the front of a batch as its queue admits at once. They are independent, and are retried separately."""
 
     def __init__(self, queues: Queues, requests: Sequence[Body], start: int) -> None:
         candidates = requests[start : start + PART_REQUESTS_MAX]

@@ -30,6 +30,7 @@ from ._handles import (
     WatcherHandle,
     encode_ttl,
     keep_original_error,
+    log_if_masked,
 )
 from ._locks import LocksStream, LockState
 from ._log_client import Log
@@ -788,10 +789,14 @@ class Client(ClientHandle, Writer):
         return self._items(self._runner, LeaderStream(self._runner.core, timeout, name))
 
     def close(self, *, timeout: Optional[float] = None) -> None:
-        """Closes all sessions, which releases their locks, and all connections. Calls in progress raise `HoldfastError`.
+        """Flushes the producers, then closes all sessions, which releases their locks, and all connections.
 
-        `timeout` is in seconds per session (default: the client's timeout, at least 1 s). If the cluster does not
-        respond in time, the client logs a warning, and the remaining sessions expire by their TTL.
+        Calls in progress raise `HoldfastError`. So does this call, after it has closed the client, if a producer could not store
+        its messages and no earlier call has raised that error. The error's `unsent_messages` is their number.
+
+        `timeout` is in seconds. It limits the flush (default: the producers' timeouts), and the close of each session (default:
+        the client's timeout, at least 1 s). If a session is not closed in time, the client logs a warning, and the remaining
+        sessions expire by their TTL.
         """
         return self._runner.close(timeout)
 
@@ -799,4 +804,5 @@ class Client(ClientHandle, Writer):
         return self
 
     def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
-        self.close()
+        with log_if_masked(error):
+            self.close(timeout=self._timeout_after(error))

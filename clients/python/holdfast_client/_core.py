@@ -10,7 +10,7 @@ from random import Random
 from typing import Any, Callable, Optional, Protocol, TypeVar
 
 from . import _messages as messages
-from ._batches import Part
+from ._batches import Followers, Part
 from ._frames import HEADER_BYTES, Body, encode_body
 from ._links import AdaptiveDeadline, Latency, Link, is_name
 from ._login_grace import LoginGrace
@@ -20,6 +20,7 @@ from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, call_fail
 from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
 from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
+from ._unflushed import Unflushed
 from ._waiters import Waiters
 from .errors import Code, HoldfastError, error_of
 
@@ -74,6 +75,10 @@ def immediately(function: Callable[[], T]) -> Flow[T]:
     return function()
 
 
+def _size_of(requests: Sequence[Body]) -> int:
+    return sum([HEADER_BYTES + len(request.data) for request in requests])
+
+
 def _reads_state(message: Any) -> bool:
     return not message.has_writes() if type(message) is Part else type(message) in STATE_READS
 
@@ -121,8 +126,11 @@ class Core:
         """Whether applications routinely cancel calls, as they do with asyncio. The runner sets it."""
         self.queues = Queues()
         self.waiters = Waiters()
+        self.unflushed = Unflushed()
+        self.refuses_messages = False
+        """Set when the client starts to close. It works as usual while it flushes its producers, but they accept no further message."""
         self.closed = False
-        """Set when the client starts to close. From then on it sends nothing except requests that close sessions."""
+        """Set when the closing client has flushed its producers. From then on it sends nothing except requests that close sessions."""
         self.stopped = False
         """Set when the client has finished closing. From then on it sends nothing."""
         self.closing = Signal()
@@ -217,6 +225,7 @@ class Core:
         self.closing, self.sessions, self.guards, self.spawned = Signal(), {}, {}, []
         self._probed, self.queues, self.lost_sessions = set(), Queues(), weakref.WeakSet()
         self.waiters = Waiters()
+        self.unflushed.clear()
 
     def check_open(self) -> None:
         if self.closed:
@@ -225,8 +234,19 @@ class Core:
     def close_timeout(self) -> float:
         return max(self.timeout, CLOSE_SECONDS_MIN)
 
+    def begin_close(self) -> None:
+        self.refuses_messages = True
+        self.closed |= not self.unflushed
+
     def end(self, timeout: Optional[float]) -> Flow[None]:
-        """Closes the client. New requests are refused before the sessions close, so that no call can open a replacement session."""
+        """Closes the client. The caller must then report the messages that remain in `unflushed`.
+
+        The producers are flushed first, because they may require a lock. New requests are refused before the sessions close, so that
+        no call can open a replacement session.
+        """
+        self.begin_close()
+        yield from self.unflushed.drain(float("inf") if timeout is None else self.now + timeout)
+        self.unflushed.stop()
         self.closed = True
         self.closing.notify()
         if not self.stopped:
@@ -277,6 +297,7 @@ class Core:
         as_stream: bool = False,
         hold_seconds: float = 0.0,
         awaits_login: bool = False,
+        followers: Optional[Followers] = None,
     ) -> Flow[tuple[T, float]]:
         """Like `call`, but also returns the time at which the successful attempt was sent.
 
@@ -309,19 +330,19 @@ class Core:
 
             ticket = None
             try:
-                requests, used_lane, ticket = self._prepare(message, lane, retry_until, until - began)
+                requests, used_lane, ticket = self._prepare(message, lane, retry_until, until - began, followers)
                 if ticket and not ticket.queue.enter(ticket, self.now):
                     del requests
                     ticket.until_max = until + EXTENSION_SECONDS_MAX if adapts else until
                     yield from self._wait_for_room(ticket, message, attempts, began, cancel)
                     retry_until = max(retry_until, min(ticket.until_max, self.now + SLOW_CONNECT_SECONDS))
-                    requests, _, _ = self._prepare(message, lane, retry_until, 0.0)
+                    requests, _, _ = self._prepare(message, lane, retry_until, 0.0, followers)
                 replica = self._read_target if self._read_target and _reads_state(message) else None
                 address, sent, is_forwardable = replica or self._target, self.now, requests[0].is_forwardable
                 # An attempt may use the whole extension, because unanswered pings end it if the node has failed.
                 attempt_until = until + EXTENSION_SECONDS_MAX if adapts else self._attempt_deadline(message, attempts, until)
                 stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
-                link, batch = self._link(address), requests if type(message) is Part else ()
+                link, batch = self._link(address), requests if type(message) is Part or len(requests) > 1 else ()
                 connect = (link, retry_until + hold_seconds, self._connect_seconds)
                 sending = (*connect, used_lane, ticket, batch, 0.0 if _is_repeatable(message) else retry_until)
                 answer = yield Send(address, requests[0], attempt_until + hold_seconds, cancel, stream, *sending)
@@ -331,7 +352,9 @@ class Core:
                 if ticket:
                     (ticket.queue.leave if isinstance(error, HoldfastError) else ticket.queue.cancel)(ticket, self.now)
                 raise
-            if batch and type(answer) is list:
+            if batch and followers:
+                answer = followers.absorb(answer)
+            elif batch and type(answer) is list:
                 answer = message.absorb(answer)
             if self.now - sent >= self._latency.seconds or self.now >= self._sample_at:
                 self._record_latency(link, message, answer, sent)
@@ -398,13 +421,17 @@ class Core:
         rounds = failures // len(self._endpoints if self._read_target else self._nodes)
         yield Wait(self.now + self._backoff(rounds, error, float("inf")))
 
-    def _prepare(self, message: Any, lane: Optional[Lane], until: float, timeout: float) -> tuple[Sequence[Body], Lane, Optional[Ticket]]:
+    def _prepare(
+        self, message: Any, lane: Optional[Lane], until: float, timeout: float, followers: Optional[Followers]
+    ) -> tuple[Sequence[Body], Lane, Optional[Ticket]]:
         """Encodes a request or a part of a batch. Also returns its lane, and a ticket if it must pass through a queue."""
         record, is_forwardable = type(message), self.now < self._forwarding_until
         if record is Part:
             requests = message.unfinished(is_forwardable)
-            size = sum([HEADER_BYTES + len(request.data) for request in requests])
-            return requests, DATA, Ticket(message.queue, len(requests), size, until, timeout, message.has_writes())
+            return requests, DATA, Ticket(message.queue, len(requests), _size_of(requests), until, timeout, message.has_writes())
+        if followers and followers.unsent:
+            requests = [encode_body(write, is_forwardable) for write in (message, *followers.unsent)]
+            return requests, DATA, Ticket(self.queues.writes, len(requests), _size_of(requests), until, timeout, True)
         request = encode_body(message, is_forwardable)
         size = HEADER_BYTES + len(request.data)
         if lane or record in LANES:

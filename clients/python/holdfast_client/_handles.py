@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import weakref
-from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Callable, Generic, Literal, Optional, TypeVar
 
@@ -80,7 +81,7 @@ class ClientHandle(Handle[Writes]):
           line of `HOLDFAST_PASSWORD_FILE` or `HOLDFAST_TOKEN_FILE`. Without TLS, they are sent only to loopback
           addresses.
         - `close_at_exit`: whether to close the sessions when the interpreter exits normally. Otherwise they expire by
-          their TTL.
+          their TTL. Producers are flushed in either case.
         - `read_from`: the nodes that serve reads and watches. With `"endpoints"`, the client uses the first of the given
           endpoints, and the next if that one fails. A linearizable read stays linearizable, and a stale read needs no
           contact with the leader. Writes, transactions, sessions and locks always go to the leader.
@@ -94,6 +95,10 @@ class ClientHandle(Handle[Writes]):
         self._reads = Reads(core)
         if close_at_exit:
             RUNNERS.add(self._runner)
+
+    def _timeout_after(self, error: Optional[BaseException]) -> Optional[float]:
+        """The timeout of the close that ends a `with` block. An interrupt or a cancellation must not wait for a producer's timeout."""
+        return None if error is None or isinstance(error, Exception) else self._runner.core.close_timeout()
 
 
 class ItemsHandle(Handle[Stream[T]]):
@@ -325,3 +330,14 @@ def encode_ttl(ttl: Optional[float]) -> int:
 def keep_original_error(error: Optional[BaseException]) -> AbstractContextManager[object]:
     """Returns a context that suppresses client errors if `error` is set, so that cleanup cannot mask a `with` block's exception."""
     return suppress(HoldfastError) if error else nullcontext()
+
+
+@contextmanager
+def log_if_masked(error: Optional[BaseException]) -> Iterator[None]:
+    """Like `keep_original_error`, but logs the suppressed error."""
+    try:
+        yield
+    except HoldfastError as masked:
+        if error is None:
+            raise
+        logging.getLogger(__package__).error("%s", masked)

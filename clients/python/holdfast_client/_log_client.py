@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Optional
 
 from ._codec import Text, to_bytes
 from ._core import immediately, then
+from ._exit import flush_at_child_exit
 from ._handles import LogHandle, LogReaderHandle, ProducerHandle, ReceiptHandle, keep_original_error
 from ._log_readers import BYTES_MAX, MESSAGES_MAX, ConsumerState, ReaderState
 from ._log_types import CursorKind, DeleteLog, ForgetCursor, LogStart, LogStatus, Message, Trim, read_start_of
@@ -35,9 +36,11 @@ class Receipt(ReceiptHandle):
 class Producer(ProducerHandle):
     """Appends messages to a log in the background, exactly once and in the order of the calls. Returned by `Log.producer`.
 
-    The producer sends a message at once if it is idle, and otherwise collects messages into batches. The first batch that fails
-    ends the producer: later receipts and all later calls raise the same error. Leaving a `with` block calls `close`, except after
-    an interrupt.
+    The producer sends a message at once if it is idle, and otherwise collects messages into batches. It retries a batch until its
+    timeout, also while the cluster is out of disk space, memory or quota. The first batch that fails ends the producer: later
+    receipts and all later calls raise the same error.
+
+    Leaving a `with` block calls `close`, except after an interrupt. Closing the client and exiting also flush the producer.
     """
 
     _receipt = Receipt
@@ -61,7 +64,7 @@ class Producer(ProducerHandle):
         return self._runner.run(self._state.flush(timeout))
 
     def close(self, *, timeout: Optional[float] = None) -> None:
-        """Refuses further messages, and flushes the queued ones like `flush`. Closing the client does not flush them."""
+        """Refuses further messages, and flushes the queued ones like `flush`."""
         return self._runner.run(self._state.close(timeout))
 
     def __enter__(self) -> Self:
@@ -70,7 +73,7 @@ class Producer(ProducerHandle):
     def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
         if error is None or isinstance(error, Exception):
             with keep_original_error(error):
-                self.close()
+                self._runner.run(self._state.close(None, can_raise=error is None))
         else:
             self._state.abandon()
 
@@ -186,6 +189,7 @@ class Log(LogHandle):
         Each batch is stored only if all conditions in `require` are true, such as `holds(lock.name, lock.token)`. `timeout` limits
         this call (default: the client's timeout) and the retries of each batch (default: 120 s).
         """
+        flush_at_child_exit()
         opening = ProducerState.open(self._runner.core, self.name, name, require, timeout)
         return self._runner.run(then(opening, lambda state: self._producer(self._runner, state)))
 

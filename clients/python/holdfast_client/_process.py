@@ -13,6 +13,8 @@ class Process:
         self.pid = pid
         self.lock = threading.RLock()
         """Guards the reset of client state after a fork. Each process creates its own lock, so a child never inherits it locked."""
+        self.is_exiting = False
+        """Set when the exit handler begins to flush the producers. Nothing flushes a message that is queued later."""
 
     def is_current(self) -> bool:
         return self is current_process()

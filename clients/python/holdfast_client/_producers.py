@@ -1,23 +1,25 @@
 """Producers: they pack messages into batches, and send several batches at once, in order and exactly once. No I/O and no clock.
 
-Each batch advances the producer's cursor with the next sequence number. The cluster therefore recognizes a batch that is sent again,
-and defers one that overtakes its predecessor.
+Each batch advances the producer's cursor with the next sequence number, so the cluster recognizes a batch that is sent again.
 
 Invariants:
 - Calls take effect in their order of arrival, also while they wait for room.
-- Results are taken in order, and at most `WINDOW` batches are sent beyond the last result taken.
-- The application's thread only appends to the queue, so an interrupt cannot damage the numbering. Background work does the rest.
+- One worker sends up to `WINDOW` batches on one connection, so none overtakes its predecessor. It sends no new batch until all of
+  them are stored, and repeats a batch only when it is the oldest.
+- The application's thread only appends to the queue, so an interrupt cannot damage the numbering. The worker does the rest.
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 from collections import OrderedDict, deque
 from collections.abc import Iterable
-from typing import Optional, Union
+from typing import Callable, Optional
 
+from ._batches import Followers
 from ._codec import Text, codec_of, to_bytes
-from ._core import Core, then
+from ._core import BACKOFF_SECONDS_MIN, CLOSED, Core
 from ._log_batches import HEADER_BYTES_MAX, OVERHEAD_BYTES, encode_batch, packed_bytes_max
 from ._log_types import AdvanceCursor, AppendBatch, CursorKind, ForgetCursor, LogAction, LogOperation, OpenCursor
 from ._messages import NO_SESSION, Certainty, Error, LogWrite, LogWritten
@@ -34,6 +36,10 @@ BATCHES_MAX = WINDOW + 3
 BATCH_BYTES = 500 * 1024
 TIMEOUT_SECONDS = 120.0
 """How long a batch is retried if the application sets no timeout."""
+FULL_BACKOFF_SECONDS_MAX = 2.0
+"""The longest pause before a write is repeated that was refused for lack of disk space, memory or quota."""
+RETRY_SECONDS_MIN = 1.0
+"""The minimum timeout of such a repetition. One that timed out would have an unknown outcome, and would hide the cause."""
 POLL_SECONDS = 1.0
 """The interval at which a waiting caller checks whether it must send the batches itself, because no thread can be started."""
 
@@ -45,23 +51,28 @@ class Batch:
         self.values = values
         self.size = size
         """An upper bound on the encoded size."""
-        self.is_sealed = False
-        """Whether the batch was sent, and therefore takes no further message."""
+        self.sealed_count = 0
+        """The number of messages, or 0 while the batch takes further ones."""
+        self.data = b""
+        """The encoded messages, which replace `values` when the batch is first sent."""
+        self.write: Optional[LogWrite] = None
+        """The request, if the batch was sent in this epoch."""
+        self.is_in_doubt = False
+        """Whether an attempt may have stored the batch."""
         self.was_fenced = False
-        self.answer: Union[None, LogWritten, HoldfastError] = None
         self.position = 0
-        """The position of the first message, once this batch and all earlier ones are stored."""
+        """The position of the first message, once the batch is stored."""
         self.finished = Signal()
+
+    def finish(self) -> None:
+        self.values, self.data, self.write = [], b"", None
+        self.finished.notify()
 
 
 class ProducerState:
     """The queue and the cursor of a producer."""
 
     _sequence: int
-    _sent: int
-    """How many batches at the front of the queue were sent in this epoch."""
-    _epoch_ended: Signal
-    """Cancels the requests of this epoch."""
 
     def __init__(self, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float, opened: LogWritten) -> None:
         room = opened.bytes_max - sum(map(_size_of, requirements))
@@ -83,6 +94,8 @@ class ProducerState:
         self._is_closed = False
         self._is_starting = False
         """Whether a worker was spawned and has not run yet."""
+        self._worker: Optional[Signal] = None
+        """The signal that dismisses the running worker, if there is one."""
         self._begin_epoch(opened)
 
     @classmethod
@@ -93,8 +106,12 @@ class ProducerState:
         cursor, requirements = to_bytes(name or b""), list(map(Require, require))
         for requirement in requirements:
             _size_of(requirement)  # An invalid condition must raise before the open fences the previous producer.
-        opening = _write(core, log, OpenCursor(CursorKind.PRODUCER, cursor), timeout)
-        return then(opening, lambda opened: cls(core, log, cursor, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened))
+        return cls._open(core, log, cursor, requirements, timeout)
+
+    @classmethod
+    def _open(cls, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: Optional[float]) -> Flow[ProducerState]:
+        opened = yield from _write(core, log, OpenCursor(CursorKind.PRODUCER, name), core.until(timeout))
+        return cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened)
 
     def send(self, value: bytes, timeout: Optional[float]) -> Flow[tuple[Batch, int]]:
         """Queues a message. Returns its batch, and its index there."""
@@ -107,15 +124,21 @@ class ProducerState:
         must_wait = self._callers or len(self._batches) >= BATCHES_MAX
         if must_wait and not (yield from self._await_turn(self._deadline(timeout), needs_room=True)):
             raise error_of(Error(Code.TIMEOUT, Certainty.NOT_DONE, "timed out waiting for room in the producer's queue"))
+        if self._core.refuses_messages:
+            raise error_of(CLOSED)
         batch = self._batches[-1] if self._batches else None
-        if batch and not batch.is_sealed and batch.size + size <= self._batch_bytes:
+        if batch and not batch.sealed_count and batch.size + size <= self._batch_bytes:
             batch.size += size
             batch.values.append(value)
         else:
             batch = Batch([value], HEADER_BYTES_MAX + size)
+            self._core.unflushed.add(self)
             self._batches.append(batch)
+        index = len(batch.values) - 1
         self._start_worker()
-        return batch, len(batch.values) - 1
+        if self._process.is_exiting:
+            yield from self._await_batch(batch, self._deadline(timeout))
+        return batch, index
 
     def wait(self, batch: Batch, index: int, timeout: Optional[float]) -> Flow[int]:
         """Waits until a message is stored, and returns its position."""
@@ -128,21 +151,61 @@ class ProducerState:
             raise _still_sending()
         if self._batches:
             yield from self._await_batch(self._batches[-1], until)
-        elif self._error:
-            raise copy_of(self._error)
+        else:
+            self._report_error()
 
-    def close(self, timeout: Optional[float]) -> Flow[None]:
+    def close(self, timeout: Optional[float], can_raise: bool = True) -> Flow[None]:
+        """Without `can_raise`, a failure is left for the client's close to report, because another exception is propagating."""
         if not self._process.is_current():
             return
         was_closed, self._is_closed = self._is_closed, True
+        if not can_raise:
+            yield from self.drain(self._deadline(timeout))
+            if self._error:
+                return
         yield from self.flush(timeout)
         if not self._name and not was_closed:
             # All messages are stored, so a failure does not matter: the cursor expires after its TTL.
-            yield from quietly(_write(self._core, self._log, ForgetCursor(CursorKind.PRODUCER, b"", self._epoch), timeout))
+            forget = ForgetCursor(CursorKind.PRODUCER, b"", self._epoch)
+            yield from quietly(_write(self._core, self._log, forget, self._core.until(timeout)))
 
     def abandon(self) -> None:
         """Refuses further messages. The queued ones are still sent."""
         self._is_closed = True
+
+    def drain(self, until: float) -> Flow[None]:
+        """Waits until the queued messages are stored or have failed, or until the deadline. Never raises."""
+        last = self._batches[-1] if self._batches else None
+        while last and not last.finished.was_notified and self._core.now < until:
+            yield from self._pause(last.finished, until)
+        if not self._batches and not self._error:
+            self._core.unflushed.discard(self)  # An interrupt may have ended `send` before it queued its message.
+
+    def restart_worker(self) -> None:
+        self._dismiss_worker()
+        self._is_starting = False
+        self._start_worker()
+
+    def stop(self) -> None:
+        if self._batches:
+            self._fail(self._timed_out("the client was closed before the producer was flushed"))
+
+    def unsent_error(self) -> HoldfastError:
+        cause = self._error or self._timed_out("timed out waiting for the producer")
+        count, log = cause.unsent_messages, self._log.decode(errors="replace")
+        outcome = "were not stored" if cause.certainty is Certainty.NOT_DONE else "may not have been stored"
+        error = type(cause)(f"{count} messages for the log {log!r} {outcome}: {cause}", cause.code, cause.certainty)
+        error.unsent_messages = count
+        return error
+
+    def _timed_out(self, problem: str) -> HoldfastError:
+        is_in_doubt = any(batch.is_in_doubt for batch in self._batches)
+        error = error_of(Error(Code.TIMEOUT, Certainty.UNKNOWN if is_in_doubt else Certainty.NOT_DONE, problem))
+        error.unsent_messages = self._count_unsent()
+        return error
+
+    def _count_unsent(self) -> int:
+        return sum(batch.sealed_count or len(batch.values) for batch in self._batches if not batch.position)
 
     def _deadline(self, timeout: Optional[float]) -> float:
         return float("inf") if timeout is None else self._core.now + timeout
@@ -151,12 +214,14 @@ class ProducerState:
         if not self._process.is_current():
             problem = f"the producer belongs to process {self._process.pid} and cannot be used after a fork; open one in this process"
             raise Fenced(problem, Code.FENCED)
-        if self._core.closed and not self._error and self._batches:
-            certainty = Certainty.UNKNOWN if self._batches[0].is_sealed else Certainty.NOT_DONE
-            self._fail(error_of(Error(Code.SHUTTING_DOWN, certainty, "the client was closed before the producer was flushed")))
         if self._error:
-            raise copy_of(self._error)
+            self._report_error()
         self._core.check_open()
+
+    def _report_error(self) -> None:
+        if self._error:
+            self._core.unflushed.discard(self)
+            raise copy_of(self._error)
 
     def _await_turn(self, until: float, needs_room: bool) -> Flow[bool]:
         """Waits behind the earlier calls. Returns `False` at the deadline."""
@@ -191,92 +256,142 @@ class ProducerState:
             yield from self._pause(batch.finished, until)
 
     def _pause(self, signal: Signal, until: float) -> Flow[None]:
-        if not self._core.can_spawn and self._next_batch():
+        if not self._core.can_spawn and self._batches and not self._worker:
+            yield Undo(self.restart_worker)
             yield from self._work()
         else:
             self._start_worker()  # An interrupt may have ended `send` before it did so.
             yield Wait(min(until, self._core.now + POLL_SECONDS), signal)
 
-    def _next_batch(self) -> Optional[Batch]:
-        """The batch that is due. The newest one keeps filling while others are in flight."""
-        if self._sent >= min(len(self._batches), WINDOW):
-            return None
-        batch = self._batches[self._sent]
-        return batch if self._sent == 0 or batch is not self._batches[-1] or batch.size >= self._batch_bytes else None
-
     def _start_worker(self) -> None:
-        if not self._is_starting and self._next_batch():
+        if not self._worker and not self._is_starting and self._batches:
             self._core.spawned.append(self._work())
             self._is_starting = True
 
+    def _dismiss_worker(self) -> None:
+        if self._worker:
+            self._worker.notify()
+        self._worker = None
+
     def _work(self) -> Flow[None]:
-        """Sends one batch at a time while batches are due. Several workers run concurrently."""
+        """Stores the batches, until there is none or the worker is dismissed."""
         self._is_starting = False
-        while batch := self._next_batch():
-            write, epoch_ended = self._seal(batch), self._epoch_ended
-            self._start_worker()
-            answer: Union[LogWritten, HoldfastError]
+        if self._worker:
+            return
+        dismissed = self._worker = Signal()
+        while self._batches and not dismissed.was_notified:
+            oldest = self._batches[0]
+            if oldest.position:
+                self._finish_oldest()
+                continue
             try:
-                until = self._core.until(self._timeout)
-                answer, _ = yield from self._core.exchange(lambda: write, until, LogWritten, cancel=epoch_ended)  # noqa: B023
+                yield from self._retry_while_full(lambda until: self._send_batches(until, dismissed), dismissed)
             except HoldfastError as error:
-                answer = error
-            if not epoch_ended.was_notified:
-                batch.answer = answer
-                yield from self._take_results()
+                if isinstance(error, Fenced) and not self._name and not oldest.was_fenced:
+                    oldest.was_fenced = True
+                    yield from self._replace_cursor(dismissed)
+                else:
+                    self._fail(error)
+        if self._worker is dismissed:
+            self._worker = None
+
+    def _retry_while_full(self, attempt: Callable[[float], Flow[None]], dismissed: Signal) -> Flow[None]:
+        """Repeats `attempt`, which takes a deadline, until the cluster has room for it or the producer's timeout expires."""
+        core, pause = self._core, BACKOFF_SECONDS_MIN
+        until = attempt_until = core.until(self._timeout)
+        while not dismissed.was_notified:
+            try:
+                return (yield from attempt(attempt_until))
+            except HoldfastError as error:
+                if error.code != Code.RESOURCE_EXHAUSTED or core.now >= until:
+                    raise
+                pause = min(2 * pause, FULL_BACKOFF_SECONDS_MAX)
+                delay = max(pause * (1 + core.random.random()) / 2, error.retry_after or 0.0)
+            yield Wait(min(until, core.now + delay), latches=(dismissed,))
+            attempt_until = max(until, core.now + RETRY_SECONDS_MIN)
+
+    def _send_batches(self, until: float, dismissed: Signal) -> Flow[None]:
+        """Sends the oldest batch, and the batches that may follow it. Raises unless the oldest is stored."""
+        oldest, later = self._batches[0], self._next_followers()
+        write, was_in_doubt = oldest.write or self._seal(oldest), oldest.is_in_doubt
+        followers = Followers([self._seal(batch) for batch in later])
+        for batch in (oldest, *later):
+            batch.is_in_doubt = True
+        failure: Optional[HoldfastError] = None
+        try:
+            written, _ = yield from self._core.exchange(lambda: write, until, LogWritten, cancel=dismissed, followers=followers)
+            oldest.position = written.number
+        except HoldfastError as error:
+            failure = error
+        if dismissed.was_notified:
+            return
+        for batch, answer in zip(later, followers.answers):
+            batch.position = answer.number if isinstance(answer, LogWritten) else 0
+            batch.is_in_doubt = isinstance(answer, Error) and answer.certainty is not Certainty.NOT_DONE
+        if failure:
+            oldest.is_in_doubt = was_in_doubt or failure.certainty is not Certainty.NOT_DONE
+            is_understated = was_in_doubt and failure.certainty is Certainty.NOT_DONE
+            raise error_of(Error(failure.code, Certainty.UNKNOWN, failure.message)) if is_understated else failure
+
+    def _next_followers(self) -> list[Batch]:
+        """The batches that are sent behind the oldest, as far as they fit the link. The newest keeps filling, and a retry travels alone."""
+        oldest, *later = itertools.islice(self._batches, WINDOW)
+        room, followers = self._core.queues.writes.batch_bytes()[0] - oldest.size, list[Batch]()
+        for batch in later:
+            if oldest.write or room <= 0 or (batch is self._batches[-1] and batch.size < self._batch_bytes):
+                break
+            followers.append(batch)
+            room -= batch.size
+        return followers
 
     def _seal(self, batch: Batch) -> LogWrite:
         """Gives the next batch its sequence number, and returns its request."""
-        batch.is_sealed = True
-        self._progress += len(batch.values)
+        if not batch.sealed_count:
+            batch.data, batch.sealed_count, batch.values = encode_batch(batch.values), len(batch.values), []
+        self._progress += batch.sealed_count
         advance = AdvanceCursor(CursorKind.PRODUCER, self._name, self._epoch, self._sequence, self._progress)
-        self._sequence, self._sent = self._sequence + 1, self._sent + 1
-        append = AppendBatch(None, encode_batch(batch.values))
-        return LogWrite(NO_SESSION, self._requirements, [LogOperation(self._log, advance), LogOperation(self._log, append)])
+        self._sequence += 1
+        actions: list[LogAction] = [advance, AppendBatch(None, batch.data)]
+        batch.write = LogWrite(NO_SESSION, self._requirements, [LogOperation(self._log, action) for action in actions])
+        return batch.write
 
-    def _take_results(self) -> Flow[None]:
-        while self._batches and (answer := self._batches[0].answer) is not None:
-            batch = self._batches[0]
-            if isinstance(answer, LogWritten):
-                batch.position, batch.values = answer.number, []
-                self._batches.popleft()
-                self._sent -= 1
-                batch.finished.notify()
-                self._wake_first_caller()
-            elif isinstance(answer, Fenced) and not self._name and not batch.was_fenced:
-                batch.was_fenced = True
-                yield from self._replace_cursor()
-            else:
-                self._fail(answer)
+    def _finish_oldest(self) -> None:
+        self._batches.popleft().finish()
+        self._wake_first_caller()
+        if not self._batches:
+            self._core.unflushed.discard(self)
 
-    def _replace_cursor(self) -> Flow[None]:
+    def _replace_cursor(self, dismissed: Signal) -> Flow[None]:
         """Replaces an unnamed cursor that has expired. The oldest batch is certainly not stored, so no later one is either."""
-        self._epoch_ended.notify()
-        self._sent = WINDOW  # Nothing may be sent until the new cursor is open.
-        for batch in self._batches:
-            batch.answer = None
+
+        def reopen(until: float) -> Flow[None]:
+            opened = yield from _write(self._core, self._log, OpenCursor(CursorKind.PRODUCER, b""), until)
+            if not dismissed.was_notified:
+                self._begin_epoch(opened)
+
         try:
-            self._begin_epoch((yield from _write(self._core, self._log, OpenCursor(CursorKind.PRODUCER, b""), self._timeout)))
+            yield from self._retry_while_full(reopen, dismissed)
         except HoldfastError as error:
-            self._fail(error_of(Error(error.code, Certainty.NOT_DONE, f"could not replace the producer's expired cursor: {error}")))
+            if not dismissed.was_notified:
+                self._fail(error_of(Error(error.code, Certainty.NOT_DONE, f"could not replace the producer's expired cursor: {error}")))
 
     def _begin_epoch(self, opened: LogWritten) -> None:
         self._epoch, self._progress, self._sequence = opened.revision, opened.number, 0
-        self._sent, self._epoch_ended = 0, Signal()
+        for batch in self._batches:
+            batch.write, batch.is_in_doubt = None, False
 
     def _fail(self, error: HoldfastError) -> None:
+        error.unsent_messages = self._count_unsent()
         self._error = self._error or error
-        self._epoch_ended.notify()
+        self._dismiss_worker()
         while self._batches:
-            batch = self._batches.popleft()
-            batch.values = []
-            batch.finished.notify()
+            self._batches.popleft().finish()
         self._wake_first_caller()
 
 
-def _write(core: Core, log: bytes, action: LogAction, timeout: Optional[float]) -> Flow[LogWritten]:
+def _write(core: Core, log: bytes, action: LogAction, until: float) -> Flow[LogWritten]:
     write = LogWrite(NO_SESSION, (), [LogOperation(log, action)])
-    return (yield from core.call(lambda: write, core.until(timeout), LogWritten))
+    return (yield from core.call(lambda: write, until, LogWritten))
 
 
 def _size_of(requirement: Require) -> int:

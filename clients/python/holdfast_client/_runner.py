@@ -17,6 +17,9 @@ Cleanups = list[Callable[[], object]]
 
 LISTENER_FAILED = "a session listener raised an exception"
 
+UNFLUSHED: set[BaseRunner] = set()
+"""The runners whose producers have unsent messages. The exit handler needs them, even if the application has dropped its client."""
+
 
 class BaseRunner:
     """Executes one client's calls. Each call is a generator that yields I/O steps. Subclasses resume only one generator at a time."""
@@ -34,11 +37,19 @@ class BaseRunner:
             if runner := reference():
                 runner._look_for_leader(address)
 
-        core.on_silence = on_silence
+        def on_unflushed(has_messages: bool) -> None:
+            if runner := reference():
+                (UNFLUSHED.add if has_messages else UNFLUSHED.discard)(runner)
+
+        core.on_silence, core.unflushed.on_change = on_silence, on_unflushed
 
     def call(self, function: Callable[[], T]) -> T:
         """Runs `function` with exclusive access to the client's shared state, and returns its result."""
         return function()
+
+    def run_at_exit(self, flow: Flow[None]) -> None:
+        """Runs a generator to completion in an exit handler, where no event loop is available."""
+        raise NotImplementedError
 
     def _look_for_leader(self, silent: str) -> None:
         def start() -> None:

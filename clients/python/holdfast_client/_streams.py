@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Coroutine, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Callable, Optional, cast
+from typing import Any, Callable, Optional, TypeVar, cast
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
@@ -22,9 +22,19 @@ from ._subscriptions import Action, Subscription
 from ._traffic import Lane
 from .errors import Code
 
+T = TypeVar("T")
+
 ABANDONED_SECONDS = 1.0
 """How long after its request an unwanted reply to a read may still occupy a data connection. The client then replaces the connection."""
 NEVER = float("inf")
+
+
+def start_task(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Runs `work` from the next iteration of the event loop on.
+
+    It bypasses the loop's task factory. An eager one would run the work before its creator has registered the task or begun to wait.
+    """
+    return asyncio.Task(work)
 
 
 async def wait_until(woken: asyncio.Future[None], until: float) -> None:
@@ -330,7 +340,7 @@ class Connections:
 
     async def close(self) -> None:
         lost = [connection.lost for connection in self._all()]
-        connecting = self._connecting_tasks()
+        connecting = self.connecting_tasks()
         self.abandon()
         if lost or connecting:
             await asyncio.wait([*lost, *connecting])
@@ -338,12 +348,12 @@ class Connections:
     def abandon(self) -> None:
         """Closes the connections without waiting. Their event loop may have stopped."""
         self._closed = True
-        _cancel(self._connecting_tasks())
+        _cancel(self.connecting_tasks())
         for connection in self._all():
             connection.close()
         self._open_connections.clear()
 
-    def _connecting_tasks(self) -> list[asyncio.Task[Optional[Error]]]:
+    def connecting_tasks(self) -> list[asyncio.Task[Optional[Error]]]:
         return [*(attempt.task for attempt in self._connecting.values()), *self._dials]
 
     def _all(self) -> list[Connection]:
@@ -373,8 +383,9 @@ class Connections:
     ) -> Optional[Error]:
         if self._closed:
             return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
-        if key not in self._connecting:
-            self._connecting[key] = Attempt(asyncio.create_task(self._connect(key, step, cluster_id, on_welcome)))
+        # An attempt that was cancelled before its first step has not removed itself.
+        if key not in self._connecting or self._connecting[key].task.done():
+            self._connecting[key] = Attempt(start_task(self._connect(key, step, cluster_id, on_welcome)))
         attempt = self._connecting[key]
         await attempt.wait(min(step.until, step.connect_until))
         if not attempt.task.done():
@@ -385,7 +396,7 @@ class Connections:
         """Opens one connection for `key`. While that is slow, further attempts may start, and the first handshake wins."""
 
         def dial() -> asyncio.Task[Optional[Error]]:
-            task = asyncio.create_task(self._dial(key, step, cluster_id, on_welcome))
+            task = start_task(self._dial(key, step, cluster_id, on_welcome))
             self._dials.add(task)
             task.add_done_callback(self._dials.discard)
             return task

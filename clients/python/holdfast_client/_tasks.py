@@ -1,28 +1,34 @@
 """Executes a client's calls with asyncio, on one event loop at a time.
 
 Connections and tasks belong to a loop, but the generators that implement calls and background work do not. When the client is used
-from a new loop, it reconnects and resumes its background work there.
+from a new loop, it reconnects and resumes its background work there. It also resumes work whose task was cancelled by others, as
+`asyncio.run` and test frameworks cancel all tasks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 import logging
+import sys
 import threading
-from collections.abc import Awaitable
+import weakref
+from collections.abc import AsyncGenerator, Awaitable
 from contextlib import suppress
 from typing import Any, Callable, Optional, TypeVar
 
+from . import _threads
 from ._calls import Reads
 from ._codec import Text
 from ._core import Core
 from ._credentials import Credentials
 from ._messages import Certainty, Error
+from ._platform import now
 from ._queue import Queues
 from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._steps import Callback, Flow, Send
-from ._streams import Connections, wait_until
+from ._streams import Connections, start_task, wait_until
 from ._subscriptions import Subscription
 from ._turns import Turns
 from ._types import Consistency, Item
@@ -32,6 +38,8 @@ T = TypeVar("T")
 
 STARTS_MAX = 64
 """How many jobs start in one iteration of the event loop. Thousands of cleanups at once would otherwise delay the keep-alives."""
+RESTART_SECONDS = 0.05
+"""How long a cancelled job pauses if no call restarts it. A program that cancels tasks until none is left can therefore finish."""
 
 _INHERITED: list[object] = []
 """Keeps the parent's transports and tasks alive in a forked child.
@@ -64,6 +72,11 @@ class Runner(BaseRunner):
         """The jobs that have no task yet. The newest starts first, so that a new keep-alive does not wait for a backlog of cleanups."""
         self._starts = 0
         """How many jobs have started in this iteration of the event loop."""
+        self._cancelled: list[Job] = []
+        """The jobs whose tasks were cancelled by others."""
+        self._shutdown_hook: Optional[AsyncGenerator[None, None]] = None
+        """The generator through which the event loop announces its end. `None` from then on."""
+        self._exit_runner: Optional[_threads.Runner] = None
         self._closers: set[asyncio.Task[None]] = set()
         self._listeners: set[asyncio.Task[None]] = set()
         """Strong references to the running listener tasks, because the event loop keeps only weak ones."""
@@ -80,6 +93,8 @@ class Runner(BaseRunner):
         outcome = None
         try:
             while True:
+                if self._cancelled:
+                    self._restart_cancelled(loop)
                 try:
                     step = self._advance(flow, outcome, cleanups)
                 except StopIteration as end:
@@ -104,11 +119,45 @@ class Runner(BaseRunner):
 
     async def close(self, timeout: Optional[float]) -> None:
         """Closes the client. The close continues if the caller is cancelled."""
-        closer = self._check_loop().create_task(self._close(timeout))
-        self.core.closed = True
+        self._check_loop()
+        closer = start_task(self._close(timeout))
+        self.core.begin_close()
         self._closers.add(closer)
         closer.add_done_callback(self._closers.discard)
-        await asyncio.shield(closer)
+        try:
+            await asyncio.shield(closer)
+        except asyncio.CancelledError:
+            closer.add_done_callback(lambda _: self._log_unsent("the close was cancelled"))
+            raise
+        self.core.unflushed.report()
+
+    def run_at_exit(self, flow: Flow[None]) -> None:
+        if self._loop and self._loop.is_running():  # The loop belongs to a daemon thread.
+            asyncio.run_coroutine_threadsafe(self.run(flow), self._loop).result()
+            return
+        core = self.core
+        if self._exit_runner is None:
+            self._exit_runner = _threads.Runner(core, self.name, self.credentials)
+        core.queues = Queues()  # The requests in flight on the event loop never finish.
+        self._exit_runner.call(core.unflushed.restart_workers)
+        self._exit_runner.run(flow)
+
+    async def on_shutdown(self) -> None:
+        """Flushes the producers, and leaves no task behind. Later calls still work, and later loops resume the background work."""
+        await self.run(self.core.unflushed.drain(now() + self.core.close_timeout()))
+        self._log_unsent("the event loop is ending")
+        self._shutdown_hook = None
+        self._cancelled += self._deferred
+        self._deferred.clear()
+        tasks = [*(job.task for job in self._jobs if job.task), *self._connections.connecting_tasks()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self.core.closing.notify()  # The cleanup of another generator may be waiting for a job, and must restart it.
+
+    def _log_unsent(self, occasion: str) -> None:
+        if error := self.core.unflushed.error():
+            logging.getLogger(__package__).error("%s, and %s", occasion, error)
 
     async def _close(self, timeout: Optional[float]) -> None:
         await self.run(self.core.end(timeout))
@@ -133,17 +182,18 @@ class Runner(BaseRunner):
         self._connections = Connections(self.name, self.credentials)
         self.core.queues = Queues()  # The calls of the previous loop may never finish.
         self._listeners.clear()
-        self._deferred, self._starts = [], 0
+        self._deferred, self._cancelled, self._starts = [], [], 0
+        self._shutdown_hook = _register_shutdown_hook(self)
         for job in self._jobs:
             with suppress(RuntimeError):  # The previous loop is closed.
                 if job.task:
                     job.task.cancel()
-            job.task = loop.create_task(self._run_job(job))
+            self._start(job)
         return loop
 
     def _reset_after_fork(self) -> None:
-        _INHERITED.append((self._loop, self._connections, self._jobs, self._listeners, self._closers))
-        self._closers, self._deferred = set(), []
+        _INHERITED.append((self._loop, self._connections, self._jobs, self._listeners, self._closers, self._shutdown_hook))
+        self._closers, self._deferred, self._cancelled, self._exit_runner = set(), [], [], None
         self._loop, self._connections, self._jobs, self._listeners = None, Connections(self.name, self.credentials), set(), set()
 
     def _start_spawned(self) -> None:
@@ -159,8 +209,25 @@ class Runner(BaseRunner):
             if not self._starts:
                 loop.call_soon(self._on_next_iteration, loop)
             self._starts += 1
-            job = self._deferred.pop()
-            job.task = loop.create_task(self._run_job(job))
+            self._start(self._deferred.pop())
+
+    def _start(self, job: Job) -> None:
+        job.task = start_task(self._run_job(job))
+        job.task.add_done_callback(functools.partial(self._on_task_done, job))
+
+    def _on_task_done(self, job: Job, task: asyncio.Task[None]) -> None:
+        if job.task is not task or job not in self._jobs:
+            return
+        loop = task.get_loop()
+        if not self._cancelled:
+            loop.call_later(RESTART_SECONDS, lambda: self._restart_cancelled(loop) if self._shutdown_hook else None)
+        self._cancelled.append(job)
+
+    def _restart_cancelled(self, loop: asyncio.AbstractEventLoop) -> None:
+        if loop is self._loop:
+            self._deferred += self._cancelled
+            self._cancelled.clear()
+            self._start_deferred(loop)
 
     def _on_next_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
         if loop is self._loop:
@@ -186,7 +253,7 @@ class Runner(BaseRunner):
         loop = asyncio.get_running_loop()
         if isinstance(step, Callback):
             # Run the session listener in a separate task, so that it can safely close the client or raise `CancelledError`.
-            task = loop.create_task(_call_listener(step.function))
+            task = start_task(_call_listener(step.function))
             self._listeners.add(task)
             task.add_done_callback(self._listeners.discard)
             await asyncio.wait([task])
@@ -212,6 +279,28 @@ class Runner(BaseRunner):
             await wait_until(woken, step.until)
         finally:
             self._unsubscribe(step, wake)
+
+
+def _register_shutdown_hook(runner: Runner) -> AsyncGenerator[None, None]:
+    """Starts an asynchronous generator. `asyncio.run` closes it after all tasks have ended, while the event loop still works."""
+    reference, loop = weakref.ref(runner), asyncio.get_running_loop()
+
+    async def hook() -> AsyncGenerator[None, None]:
+        with suppress(GeneratorExit):
+            yield
+        # The generator is also closed when it is dropped, with its client or for another loop.
+        if (current := reference()) and current._loop is loop and current.process.is_current() and not current.core.stopped:
+            await current.on_shutdown()
+
+    generator, hooks = hook(), sys.get_asyncgen_hooks()
+    # Without the loop's finalizer, dropping the generator starts no task.
+    sys.set_asyncgen_hooks(hooks.firstiter, None)
+    try:
+        with suppress(StopIteration):
+            generator.asend(None).send(None)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+    return generator
 
 
 async def _call_listener(function: Callable[[], object]) -> None:

@@ -103,6 +103,10 @@ class Runner(BaseRunner):
     def close(self, timeout: Optional[float]) -> None:
         self.run(self.core.end(timeout))
         self._pool.close()
+        self.call(self.core.unflushed.report)
+
+    def run_at_exit(self, flow: Flow[None]) -> None:
+        self.run(flow)
 
     def _drive(self, flow: Flow[T], cleanups: Cleanups) -> T:
         outcome = None

@@ -34,6 +34,7 @@ from ._handles import (
     SessionHandle,
     WatcherHandle,
     keep_original_error,
+    log_if_masked,
 )
 from ._log_types import Message
 from ._messages import LockStatus
@@ -165,7 +166,7 @@ class Producer(ProducerHandle):
 
     Gathered calls of `send` keep the order of the arguments, and a cancelled `send` has not queued its message. The first batch
     that fails ends the producer: later receipts and all later calls raise the same error. Leaving an `async with` block calls
-    `close`, except after a cancellation.
+    `close`, except after a cancellation. Closing the client, the end of `asyncio.run` and exiting also flush the producer.
     """
 
     _receipt = Receipt
@@ -183,7 +184,8 @@ class Producer(ProducerHandle):
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
         if error is None or isinstance(error, Exception):
             with keep_original_error(error):
-                await self.close()
+                await _await_turn(self._runner)
+                await self._runner.run(self._state.close(None, can_raise=error is None))
         else:
             self._state.abandon()
 
@@ -438,7 +440,8 @@ class Client(ClientHandle, Writer):
         return self
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
-        await self.close()
+        with log_if_masked(error):
+            await self.close(timeout=self._timeout_after(error))
 
 
 Draft = OptimisticTxn

@@ -57,7 +57,10 @@ class HoldfastError(Exception):
     - `code`: a `Code`, or an `int` if this release does not know the code.
     - `certainty`: a `Certainty` that states whether the request took effect.
     - `retry_after`: the delay in seconds that the cluster requests before a retry, or `None`.
+    - `unsent_messages`: for the error of a producer or of `Client.close`, how many accepted messages are not known to be stored.
     """
+
+    unsent_messages = 0
 
     def __init__(
         self, message: str, code: int = Code.INTERNAL, certainty: Certainty = Certainty.NOT_DONE, retry_after: Optional[float] = None
@@ -188,7 +191,9 @@ def error_of(answer: Error) -> HoldfastError:
 
 def copy_of(error: HoldfastError) -> HoldfastError:
     """Copies a stored error that several calls raise, so that they do not share a traceback."""
-    return type(error)(error.message, error.code, error.certainty, error.retry_after)
+    copy = type(error)(error.message)
+    vars(copy).update(vars(error))
+    return copy
 
 
 def check(is_valid: bool, problem: str) -> None:
