@@ -127,6 +127,8 @@ class Core:
         self.queues = Queues()
         self.waiters = Waiters()
         self.unflushed = Unflushed()
+        self.end_reads: dict[Signal, None] = {}
+        """A signal for each request that fixes a reader's start at the end of a log. Writes wait for them, so the reader sees them."""
         self.refuses_messages = False
         """Set when the client starts to close. It works as usual while it flushes its producers, but they accept no further message."""
         self.closed = False
@@ -224,7 +226,7 @@ class Core:
         """Forgets the parent's sessions and background work in a forked child. Keeps the node addresses and the cluster ID."""
         self.closing, self.sessions, self.guards, self.spawned = Signal(), {}, {}, []
         self._probed, self.queues, self.lost_sessions = set(), Queues(), weakref.WeakSet()
-        self.waiters = Waiters()
+        self.waiters, self.end_reads = Waiters(), {}
         self.unflushed.clear()
 
     def check_open(self) -> None:
@@ -315,6 +317,8 @@ class Core:
         answer: Any = NOT_SENT
         while True:
             message = build()
+            if self.end_reads and attempts is NO_ATTEMPTS and not lane and type(message) not in READS and type(message) not in LANES:
+                yield from self._await_end_reads(until)
             if self.closed:
                 self._check_allowed(message, attempts)
             # A watch or a log reader has no latency to learn from, and waits if any node responds.
@@ -420,6 +424,14 @@ class Core:
             self._choose_next_node(address, error, attempts, self.now < self._forwarding_until)
         rounds = failures // len(self._endpoints if self._read_target else self._nodes)
         yield Wait(self.now + self._backoff(rounds, error, float("inf")))
+
+    def _await_end_reads(self, until: float) -> Flow[None]:
+        for done in list(self.end_reads):
+            while not done.was_notified and not self.closed:
+                if self.now >= until:
+                    problem = "timed out waiting for a reader to find the end of its log, which must precede this write"
+                    raise error_of(Error(Code.TIMEOUT, Certainty.NOT_DONE, problem))
+                yield Wait(until, done)
 
     def _prepare(
         self, message: Any, lane: Optional[Lane], until: float, timeout: float, followers: Optional[Followers]

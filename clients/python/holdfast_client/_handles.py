@@ -194,7 +194,7 @@ class LogReaderHandle(Handle[ReaderState]):
     def position(self) -> int:
         """The position after the delivered messages. Pass it to `Log.reader` to resume, in any process.
 
-        Before the first read, it is 0 unless the reader starts at a position.
+        Until the reader has found a start at the end or at a time, it is 2**64 - 1, which is not a valid start.
         """
         return self._state.position
 

@@ -203,11 +203,20 @@ class Log(LogHandle):
     ) -> LogReader:
         """Returns a `LogReader` that starts at a position, a `datetime`, `"beginning"` or `"end"`. A missing log reads as empty.
 
-        The first read sends the first request, and determines where the end is. One call delivers at most `messages_max` messages
-        with at most `bytes_max` bytes of values, but always at least one message. `timeout` is the time after which a read raises
-        `Unavailable` if the cluster is unreachable.
+        A reader from `"end"` delivers every message that is appended after this call, which therefore sends a request. With asyncio,
+        it only starts the request: this client's later writes wait for the reply, and so do `await` and `async with` on the reader.
+
+        One read delivers at most `messages_max` messages with at most `bytes_max` bytes of values, but always at least one message.
+        `timeout` is the time after which a request raises `Unavailable` if the cluster is unreachable.
         """
-        return self._reader(self._runner, ReaderState(self._runner.core, self.name, read_start_of(start), messages_max, bytes_max, timeout))
+        state = ReaderState(self._runner.core, self.name, read_start_of(start), messages_max, bytes_max, timeout)
+        reader = self._reader(self._runner, state)
+        if start == "end":
+            self._fix_end(state)
+        return reader
+
+    def _fix_end(self, state: ReaderState) -> None:
+        self._runner.run(state.resolve())
 
     def consumer(
         self, name: Text, *, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX, timeout: Optional[float] = None

@@ -16,6 +16,7 @@ from ._core import Core
 from ._frames import encode_body
 from ._log_batches import decode_batch, encode_batch
 from ._log_types import (
+    UNRESOLVED,
     AdvanceCursor,
     AppendBatch,
     AtBeginning,
@@ -50,14 +51,14 @@ class Fetch:
         self.process = current_process()
         self.cancel = Signal()
         self.is_started = False
-        self.is_done = False
+        self.done = Signal()
         self.is_awaited = False
         """Whether a caller has waited for the page. Otherwise it is a prefetch, whose failure is not reported."""
         self.is_caught_up = False
         """Whether the log had no message for the reader."""
 
     def is_outstanding(self) -> bool:
-        return not self.is_done and self.process.is_current()
+        return not self.done.was_notified and self.process.is_current()
 
 
 class ReaderState:
@@ -91,6 +92,20 @@ class ReaderState:
             if fetch.is_outstanding():
                 fetch.cancel.notify()
 
+    def resolve(self) -> Flow[None]:
+        """Waits until the reader knows the position of its start."""
+        while self.position == UNRESOLVED:
+            self._check_usable()
+            self._check_open()
+            self._raise_error()
+            yield from self._pause(self._fetch(wait=False), float("inf"))
+
+    def resolve_later(self) -> None:
+        """Starts to resolve the start in the background. The client's later writes wait for that, and the first read reports a failure."""
+        fetch = self._fetch(wait=False)
+        fetch.is_awaited = True
+        self._core.end_reads[fetch.done] = None
+
     def next(self, wait: Optional[float]) -> Flow[list[Message]]:
         """Returns the next messages, or none if `wait` seconds pass without a new one."""
         yield from self._wait(float("inf") if wait is None else self._core.now + wait)
@@ -106,11 +121,13 @@ class ReaderState:
         self._check_usable()
         self._check_open()
         # Only a request that starts after this call proves that the reader has caught up.
-        earlier, self._error = self._fetches.get(False), None
+        earlier = self._fetches.get(False)
+        if self.position != UNRESOLVED:
+            self._error = None
         while not self._fill():
             self._raise_error()
             fetch = self._fetch(wait=False)
-            while not fetch.is_done and not self._fill():
+            while not fetch.done.was_notified and not self._fill():
                 yield from self._pause(fetch, float("inf"))
                 self._check_usable()
                 self._check_open()
@@ -123,7 +140,7 @@ class ReaderState:
             self._begin(AtBeginning())
 
     def _begin(self, start: ReadStart) -> None:
-        self.position = start.position if isinstance(start, AtPosition) else 0
+        self.position = start.position if isinstance(start, AtPosition) else 0 if isinstance(start, AtBeginning) else UNRESOLVED
         """The position from which a new reader continues after the delivered messages."""
         self._read = LogRead(self._log, 0, start, False)
         """The request for the next page. Compare it by identity, because starts of different kinds can be equal tuples."""
@@ -232,7 +249,8 @@ class ReaderState:
         except HoldfastError as error:
             answer = error
         finally:
-            fetch.is_done = True
+            self._core.end_reads.pop(fetch.done, None)
+            fetch.done.notify()
         if fetch.read is self._read and isinstance(answer, LogPage):
             fetch.is_caught_up = not answer.batches and not answer.more
             self._add(answer)

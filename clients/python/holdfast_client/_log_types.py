@@ -91,14 +91,20 @@ LogStart = Union[int, datetime, Literal["beginning", "end"]]
 """A place in a log: a position, the first message at or after a time, the oldest retained message, or after the last message."""
 
 
+UNRESOLVED = POSITION_MAX
+"""The position of a reader that starts at a time or at the end, until a node has told it where that is."""
+
+
 def read_start_of(start: LogStart) -> ReadStart:
     if isinstance(start, datetime):
         return AtTime(max(0, round(start.timestamp() * 1000)))
-    if isinstance(start, int) and 0 <= start <= POSITION_MAX:
+    if isinstance(start, int) and 0 <= start < POSITION_MAX:
         return AtPosition(start)
     if start in ("beginning", "end"):
         return AtBeginning() if start == "beginning" else AtEnd()
-    raise ValueError(f'a start must be a position between 0 and {POSITION_MAX}, a datetime, "beginning" or "end", not {start!r}')
+    if start == UNRESOLVED:
+        raise ValueError(f"{start} is not a valid start: it is the position of a reader that has not found its start yet")
+    raise ValueError(f'a start must be a position between 0 and {POSITION_MAX - 1}, a datetime, "beginning" or "end", not {start!r}')
 
 
 class CursorKind(IntEnum):

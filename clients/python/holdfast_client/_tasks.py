@@ -117,6 +117,16 @@ class Runner(BaseRunner):
     def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Awaitable[Optional[Item]]:
         return self.run(reads.get(key, revision, consistency, timeout))
 
+    def spawn(self, function: Callable[[], object]) -> None:
+        """Calls `function`, and starts the background work that it queues. Without a running event loop, the next call starts it."""
+        self._check_process()
+        is_running = asyncio._get_running_loop() is not None
+        if is_running:
+            self._check_loop()
+        function()
+        if is_running:
+            self._start_spawned()
+
     async def close(self, timeout: Optional[float]) -> None:
         """Closes the client. The close continues if the caller is cancelled."""
         self._check_loop()
@@ -286,11 +296,12 @@ def _register_shutdown_hook(runner: Runner) -> AsyncGenerator[None, None]:
     reference, loop = weakref.ref(runner), asyncio.get_running_loop()
 
     async def hook() -> AsyncGenerator[None, None]:
-        with suppress(GeneratorExit):
+        try:
             yield
-        # The generator is also closed when it is dropped, with its client or for another loop.
-        if (current := reference()) and current._loop is loop and current.process.is_current() and not current.core.stopped:
-            await current.on_shutdown()
+        finally:
+            # The generator is also closed when it is dropped, with its client or for another loop.
+            if (current := reference()) and current._loop is loop and current.process.is_current() and not current.core.stopped:
+                await current.on_shutdown()
 
     generator, hooks = hook(), sys.get_asyncgen_hooks()
     # Without the loop's finalizer, dropping the generator starts no task.

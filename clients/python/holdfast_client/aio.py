@@ -11,7 +11,7 @@ was not sent yet, and may otherwise still take effect. A cancelled acquire is wi
 from __future__ import annotations
 
 import functools
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, overload
 
@@ -36,6 +36,7 @@ from ._handles import (
     keep_original_error,
     log_if_masked,
 )
+from ._log_readers import ReaderState
 from ._log_types import Message
 from ._messages import LockStatus
 from ._tasks import Runner
@@ -195,6 +196,8 @@ class LogReader(LogReaderHandle):
 
     Messages arrive once each and in order, across reconnects, leader changes and cancelled calls. A read raises `MessagesMissed` if
     unread messages were trimmed or the log was deleted. It raises `Unavailable` if the cluster is unreachable; read again to resume.
+
+    Awaiting the reader, or entering its `async with` block, waits until it knows the position of a start at the end or at a time.
     """
 
     _runner: Runner
@@ -212,7 +215,11 @@ class LogReader(LogReaderHandle):
             return message
         raise StopAsyncIteration
 
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
     async def __aenter__(self) -> Self:
+        await self._runner.run(self._state.resolve())
         return self
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
@@ -231,7 +238,7 @@ class Consumer(LogReader):
 class Log(LogHandle):
     """A named sequence of messages, returned by `Client.log` and `Session.log`. The first append creates the log.
 
-    Await every method except `reader`. The log of a `Session` retries its writes safely.
+    Await every method; for `reader`, that is optional. The log of a `Session` retries its writes safely.
     """
 
     _producer = Producer
@@ -252,6 +259,9 @@ class Log(LogHandle):
     move_consumer = _awaited(logs.Log.move_consumer)
     forget_consumer = _awaited(logs.Log.forget_consumer)
     forget_producer = _awaited(logs.Log.forget_producer)
+
+    def _fix_end(self, state: ReaderState) -> None:
+        self._runner.spawn(state.resolve_later)
 
 
 class OptimisticTxn(OptimisticTxnHandle):

@@ -57,7 +57,7 @@ async def drain_async(reader: aio.LogReader) -> list[Message]:
 
 def is_polling(reader: Any) -> bool:
     poll = reader._state._fetches.get(True)
-    return bool(poll and poll.is_started and not poll.is_done)
+    return bool(poll and poll.is_started and poll.is_outstanding())
 
 
 class LogTest(ClusterTest):
