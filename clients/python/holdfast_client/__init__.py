@@ -17,7 +17,7 @@ states whether the request took effect.
 from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Records, Session, Watcher
 from ._elections import Leader
 from ._log_client import Consumer, Log, LogReader, Producer, Receipt
-from ._log_types import ConsumerStatus, LogRetention, LogStart, LogStatus, Message
+from ._log_types import ConsumerStatus, LogRetention, LogStart, LogStatus, Message, ProducerStatus
 from ._messages import Certainty, Compared, Deleted, LockClaimant, LockHolder, LockReply, LockStatus, TransactionDone
 from ._pipelines import Snapshot
 from ._sessions import State
@@ -27,6 +27,7 @@ from ._transactions import (
     Advance,
     Append,
     Condition,
+    Counter,
     Created,
     CreateRevision,
     Decided,
@@ -109,6 +110,7 @@ __all__ = [
     "Consumer",
     "ConsumerOffset",
     "ConsumerStatus",
+    "Counter",
     "CreateRevision",
     "Created",
     "Decided",
@@ -154,6 +156,7 @@ __all__ = [
     "Pipeline",
     "PipelineFailed",
     "Producer",
+    "ProducerStatus",
     "Put",
     "PutSequential",
     "QuotaExceeded",

@@ -65,7 +65,9 @@ class Reads:
         revoke = messages.LockRelease(NO_SESSION, name, token)
         yield from self._core.call(lambda: revoke, self._core.until(timeout), messages.LockReleased)
 
-    def compact(self, revision: int, timeout: Optional[float]) -> Flow[int]:
+    def compact(self, revision: int, force: bool, timeout: Optional[float]) -> Flow[int]:
+        if not force:
+            yield from self._check_readers(revision, timeout)
         compact = messages.Compact(revision)
         return (yield from self._core.call(lambda: compact, self._core.until(timeout), messages.Compacted)).revision
 
@@ -76,6 +78,26 @@ class Reads:
     def readers(self, timeout: Optional[float]) -> Flow[list[ConsumerOffset]]:
         readers = messages.Readers(Consistency.LINEARIZABLE)
         return list((yield from self._core.call(lambda: readers, self._core.until(timeout), messages.ReaderList)).readers)
+
+    def _check_readers(self, revision: int, timeout: Optional[float]) -> Flow[None]:
+        """Raises if a change feed consumer needs a retained revision below `revision`."""
+        try:
+            readers = yield from self.readers(timeout)
+        except HoldfastError as error:
+            if error.code in (Code.PERMISSION_DENIED, Code.UPGRADE_PENDING):
+                return  # The compaction is refused too, with a more exact message.
+            raise
+        # The first change has the revision 2.
+        behind = sorted((needed, reader.name) for reader in readers if (needed := max(reader.revision + 1, 2)) < revision)
+        if not behind:
+            return
+        listed = yield from self._core.call(messages.Figures, self._core.until(timeout), messages.FigureList)
+        retained = dict(listed.figures).get("feed_revision", 0)
+        for needed, name in behind:
+            if needed >= retained:
+                problem = f"the change feed consumer {name.decode(errors='replace')!r} still needs the changes from revision {needed} on"
+                advice = "compact up to there, or pass force=True to discard them"
+                raise ConditionFailed(f"cannot compact to revision {revision}: {problem}; {advice}", Code.CONDITION_FAILED)
 
 
 class Writes:

@@ -707,15 +707,16 @@ class Client(ClientHandle, Writer):
         """
         return self._runner.run(self._reads.readers(timeout))
 
-    def compact(self, revision: int, *, timeout: Optional[float] = None) -> int:
+    def compact(self, revision: int, *, force: bool = False, timeout: Optional[float] = None) -> int:
         """Discards the history below `revision`, and returns the oldest revision that is still readable.
 
-        Current values are never discarded. Raises `HoldfastError` if `revision` does not exist yet.
+        Current values are never discarded. Raises `HoldfastError` if `revision` does not exist yet. Without `force`, raises
+        `ConditionFailed` if a change feed consumer, such as a backup agent, still needs one of the discarded revisions.
 
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
-        return self._runner.run(self._reads.compact(revision, timeout))
+        return self._runner.run(self._reads.compact(revision, force, timeout))
 
     def session(self, *, ttl: float = 10.0, label: Text = b"", timeout: Optional[float] = None) -> Session:
         """Opens a `Session`, and keeps it alive in the background until it is closed.

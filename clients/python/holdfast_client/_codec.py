@@ -8,7 +8,7 @@ allocated.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Annotated, Any, Callable, NamedTuple, Optional, Union, get_args, get_origin, get_type_hints
 
@@ -122,7 +122,7 @@ def _optional(inner: Codec) -> Codec:
     return Codec(write, lambda reader: inner.read(reader) if _read_bool(reader) else None)
 
 
-def _list(inner: Codec) -> Codec:
+def list_of(inner: Codec) -> Codec:
     def write(out: bytearray, values: Sequence[Any]) -> None:
         out += len(values).to_bytes(4, "little")
         for value in values:
@@ -143,21 +143,27 @@ def _enumeration(names: type[IntEnum]) -> Codec:
     return Codec(lambda out, value: out.append(value), read)
 
 
-def _one_of(members: tuple[type, ...]) -> Codec:
+def one_of(members: Mapping[int, type]) -> Codec:
+    """The codec of a union, from the tag of each member."""
+    tags = {member: tag for tag, member in members.items()}
+
     def write(out: bytearray, value: Any) -> None:
-        out.append(members.index(type(value)))
+        if type(value) not in tags:
+            raise ValueError(f"expected one of {', '.join(member.__name__ for member in tags)}, not {type(value).__name__}")
+        out.append(tags[type(value)])
         codec_of(type(value)).write(out, value)
 
     def read(reader: Reader) -> Any:
         byte = reader.take_number(1)
-        if byte >= len(members):
-            raise Malformed(f"invalid tag {byte}; expected the tag of one of {', '.join(member.__name__ for member in members)}")
+        if byte not in members:
+            raise Malformed(f"invalid tag {byte}; expected the tag of one of {', '.join(member.__name__ for member in tags)}")
         return codec_of(members[byte]).read(reader)
 
     return Codec(write, read)
 
 
-def _record(record: Any) -> Codec:
+def record_of(record: Any, **replaced: Codec) -> Codec:
+    """The codec of a `NamedTuple`. `replaced` has the codecs of fields that an older message encodes differently."""
     fields: Optional[list[Codec]] = None
 
     def codecs() -> list[Codec]:
@@ -165,7 +171,7 @@ def _record(record: Any) -> Codec:
         # the whole list instead of extending it.
         nonlocal fields
         if fields is None:
-            fields = [codec_of(hint) for hint in get_type_hints(record, include_extras=True).values()]
+            fields = [replaced.get(name) or codec_of(hint) for name, hint in get_type_hints(record, include_extras=True).items()]
         return fields
 
     def write(out: bytearray, value: Any) -> None:
@@ -173,6 +179,32 @@ def _record(record: Any) -> Codec:
             codec.write(out, field)
 
     return Codec(write, lambda reader: record._make([codec.read(reader) for codec in codecs()]))
+
+
+def read_extensions(reader: Reader) -> dict[int, bytes]:
+    """Reads the extensions at the end of a message, by tag."""
+    extensions = {}
+    while reader.remaining():
+        tag = reader.take_number(2)
+        extensions[tag] = _read_bytes(reader)
+    return extensions
+
+
+def number_extension(tag: int) -> Codec:
+    """The codec of a last field that is an optional `u64` in the extension `tag`. It skips all other extensions."""
+
+    def write(out: bytearray, value: Optional[int]) -> None:
+        if value is not None:
+            out += tag.to_bytes(2, "little")
+            _write_bytes(out, value.to_bytes(8, "little"))
+
+    def read(reader: Reader) -> Optional[int]:
+        data = read_extensions(reader).get(tag)
+        if data is not None and len(data) != 8:
+            raise Malformed(f"extension {tag} has {len(data)} bytes; expected 8")
+        return None if data is None else int.from_bytes(data, "little")
+
+    return Codec(write, read)
 
 
 def codec_of(hint: Any) -> Codec:
@@ -188,7 +220,7 @@ def _derive(hint: Any) -> Codec:
         found: Codec = arguments[1]
         return found
     if origin is Sequence:
-        return _list(codec_of(arguments[0]))
+        return list_of(codec_of(arguments[0]))
     if origin is Union:
-        return _optional(codec_of(arguments[0])) if arguments[1] is type(None) else _one_of(arguments)
-    return _enumeration(hint) if issubclass(hint, IntEnum) else _record(hint)
+        return _optional(codec_of(arguments[0])) if arguments[1] is type(None) else one_of(dict(enumerate(arguments)))
+    return _enumeration(hint) if issubclass(hint, IntEnum) else record_of(hint)

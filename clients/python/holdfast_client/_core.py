@@ -58,9 +58,9 @@ SLOW_CONNECT_SECONDS = 1.0
 SAMPLE_SECONDS = 0.1
 CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
 NOT_SENT = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
-POLLS = (messages.Watch, messages.LogRead)
+POLLS = (messages.Watch, messages.LogRead, messages.LogConsume)
 MAY_WAIT = (*POLLS, messages.LockAcquire, messages.LockClaim)
-NEED_ALL_MEMBERS = (messages.Append, messages.LogWrite, messages.LogRead, messages.LogList)
+NEED_ALL_MEMBERS = (messages.Append, messages.LogWrite, messages.LogRead, messages.LogList, messages.LogConsume, messages.LogProducers)
 """Requests that no node can serve while one member is too old for them."""
 
 

@@ -7,9 +7,9 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from ._codec import Malformed, Reader, codec_of
+from ._codec import Malformed, Reader, codec_of, read_extensions
 from ._layouts import DECODERS, ENCODERS, new_record
-from ._messages import KINDS, Error, Hello, Welcome, kind_of, since
+from ._messages import KINDS, Hello, Welcome, kind_of, since
 
 MAGIC = b"HFD"
 LAYOUT_VERSION = 1
@@ -22,7 +22,8 @@ FORWARDING_SINCE = 3
 CHECKED_FROM = 8
 """The offset of the first header byte after the checksum field. The checksum covers the whole frame except that field."""
 
-EXTENSIBLE = (Hello, Welcome, Error)
+EXTENSIBLE = (Hello, Welcome)
+"""The messages whose extensions the client ignores."""
 
 _PREFIX = MAGIC + bytes([LAYOUT_VERSION])
 _PREFIX_CHECKSUM = zlib.crc32(_PREFIX)
@@ -115,9 +116,7 @@ def _decode_body(kind: int, body: bytes) -> Any:
     reader = Reader(body)
     message = codec_of(record).read(reader)
     if record in EXTENSIBLE:
-        while reader.remaining():
-            reader.take(2)
-            reader.take(reader.take_number(4))
+        read_extensions(reader)
     if reader.remaining():
         raise Malformed(f"{reader.remaining()} trailing bytes after the last field of {record.__name__}")
     return message

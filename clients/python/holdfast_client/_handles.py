@@ -164,7 +164,7 @@ class ProducerHandle(Handle[ProducerState]):
 
     @property
     def resumed_count(self) -> int:
-        """How many messages were stored under this producer's name when it was opened; 0 without a name. Skip as many to resume."""
+        """How many messages were stored under this producer's name when it was opened; 0 without a name. `resume` skips them."""
         return self._state.resumed_count
 
     @property

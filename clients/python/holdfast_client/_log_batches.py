@@ -11,6 +11,7 @@ joins the spans of the batches that it merges.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Sequence
 
 from ._codec import Malformed
@@ -39,6 +40,21 @@ def encode_batch(values: Sequence[bytes]) -> bytes:
         _write_number(out, len(value))
         out += value
     return bytes(out)
+
+
+def checksum_with_batch(checksum: int, batch: bytes) -> int:
+    """Continues the checksum of a producer's messages with a result of `encode_batch`."""
+    offset = len(PREAMBLE)
+    for _ in range(4):
+        _, offset = _read_number(batch, offset)
+    return zlib.crc32(memoryview(batch)[offset:], checksum)
+
+
+def checksum_with_message(checksum: int, message: bytes) -> int:
+    """Continues the checksum of a producer's messages with one message."""
+    length = bytearray()
+    _write_number(length, len(message))
+    return zlib.crc32(message, zlib.crc32(length, checksum))
 
 
 def decode_batch(batch: StoredBatch, first: int = 0) -> list[Message]:

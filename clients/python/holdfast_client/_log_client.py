@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union
 
 from ._codec import Text, to_bytes
 from ._core import immediately, then
 from ._exit import flush_at_child_exit
 from ._handles import LogHandle, LogReaderHandle, ProducerHandle, ReceiptHandle, keep_original_error
 from ._log_readers import BYTES_MAX, MESSAGES_MAX, ConsumerState, ReaderState
-from ._log_types import CursorKind, DeleteLog, ForgetCursor, LogStart, LogStatus, Message, Trim, read_start_of
+from ._log_types import CursorKind, DeleteLog, ForgetCursor, LogStart, LogStatus, Message, ProducerStatus, Trim, read_start_of
+from ._logs import KEEP, Keep
 from ._producers import ProducerState
 from ._threads import Runner
 from ._transactions import Condition, Operation
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+M = TypeVar("M", bound=Text)
 
 
 class Receipt(ReceiptHandle):
@@ -46,6 +50,18 @@ class Producer(ProducerHandle):
     _receipt = Receipt
 
     _runner: Runner
+
+    def resume(self, messages: Iterable[M]) -> Iterator[M]:
+        """Skips the first `resumed_count` of `messages`, and returns an iterator over the rest. Call it before the first `send`.
+
+        Raises `ConditionFailed` if the input is shorter, or if the skipped messages differ from those that were stored under this
+        producer's name. Messages that release 0.1.6 has stored are only counted, once.
+        """
+        rest, skipped = iter(messages), self._runner.call(self._state.begin_resume)
+        for message in itertools.islice(rest, self.resumed_count):
+            skipped.skip(message)
+        self._runner.call(lambda: self._state.finish_resume(skipped))
+        return rest
 
     def send(self, message: Text, *, timeout: Optional[float] = None) -> Receipt:
         """Queues a message, and returns its `Receipt`. Waits only while the queue is full, at about 2 MiB.
@@ -120,7 +136,8 @@ class LogReader(LogReaderHandle):
 class Consumer(LogReader):
     """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer`.
 
-    Only `commit` stores the position; closing the consumer does not.
+    Only `commit` stores the position; closing the consumer does not. If the consumer is opened again, moved or forgotten, its next
+    request raises `Fenced`, and so does a waiting read.
     """
 
     _state: ConsumerState
@@ -150,7 +167,7 @@ class Log(LogHandle):
     Each `timeout` is in seconds (default: the client's timeout). A write raises `Unavailable` if it timed out without taking
     effect, and `OutcomeUnknown` if it may have taken effect. The log of a `Session` retries its writes safely.
 
-    Until every member supports logs, requests raise `HoldfastError` with the code `UNSUPPORTED_VERSION` or `UPGRADE_PENDING`.
+    Until every member runs release 0.2.0 or later, some requests raise `HoldfastError` with the code `UNSUPPORTED_VERSION` or `UPGRADE_PENDING`.
     """
 
     _producer = Producer
@@ -165,7 +182,8 @@ class Log(LogHandle):
         """Appends a message, and returns its position. Concurrent appends have no order; use a `producer` for that.
 
         With `after`, raises `ConditionFailed` unless that is the position of the log's last message, or is 0 and the log never had
-        a message. `operations` are applied atomically with the append: `Require`, `Put`, `Delete`, `Add` and `Advance`.
+        a message. The error's `last_position` is then the actual position. `operations` are applied atomically with the append:
+        `Require`, `Put`, `Delete`, `Add` and `Advance`.
         """
         return self._runner.run(then(self._state.append([message], after, operations, timeout), lambda positions: positions.start))
 
@@ -184,7 +202,7 @@ class Log(LogHandle):
         return self._runner.run(self._state.append(messages, after, operations, timeout))
 
     def producer(self, name: Optional[Text] = None, *, require: Iterable[Condition] = (), timeout: Optional[float] = None) -> Producer:
-        """Opens a `Producer`. With a `name`, it fences the previous producer of that name, and has that producer's `resumed_count`.
+        """Opens a `Producer`. With a `name`, it fences the previous producer of that name, and can `resume` its input.
 
         Each batch is stored only if all conditions in `require` are true, such as `holds(lock.name, lock.token)`. `timeout` limits
         this call (default: the client's timeout) and the retries of each batch (default: 120 s).
@@ -216,14 +234,14 @@ class Log(LogHandle):
         return reader
 
     def _fix_end(self, state: ReaderState) -> None:
-        self._runner.run(state.resolve())
+        self._runner.run(state.fix_end())
 
     def consumer(
         self, name: Text, *, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX, timeout: Optional[float] = None
     ) -> Consumer:
         """Opens a `Consumer` at its committed position, and fences the previous consumer of that name.
 
-        A new consumer starts at the beginning. The limits and the timeout are those of `reader`.
+        A new consumer starts at the beginning, and does not create the log. The limits and the timeout are those of `reader`.
         """
         opening = ConsumerState.open(self._runner.core, self.name, name, messages_max, bytes_max, timeout)
         return self._runner.run(then(opening, lambda state: self._consumer(self._runner, state)))
@@ -232,19 +250,28 @@ class Log(LogHandle):
         """Returns the extent, retention and consumers of the log, or `None` if it does not exist."""
         return self._runner.run(self._state.status(timeout))
 
+    def producers(self, *, timeout: Optional[float] = None) -> list[ProducerStatus]:
+        """Returns the name and the count of each named producer, sorted by name. Fences none of them."""
+        return self._runner.run(self._state.producers(timeout))
+
     def trim(self, before: int, *, timeout: Optional[float] = None) -> None:
         """Discards the messages below the position `before`."""
         return self._runner.run(self._state.apply(Trim(before), timeout))
 
-    def retain(self, *, age: Optional[float] = None, size_bytes: Optional[int] = None, timeout: Optional[float] = None) -> None:
-        """Replaces both retention limits, and applies them. `None` means no limit.
+    def retain(
+        self, *, age: Union[float, None, Keep] = KEEP, size_bytes: Union[int, None, Keep] = KEEP, timeout: Optional[float] = None
+    ) -> None:
+        """Sets one or both retention limits, and applies them. An omitted limit is kept, and `None` removes a limit.
 
         The cluster discards whole batches, oldest first, once they are `age` seconds old or the log exceeds `size_bytes`.
         """
         return self._runner.run(self._state.retain(age, size_bytes, timeout))
 
     def delete(self, *, timeout: Optional[float] = None) -> None:
-        """Deletes the log with its messages, retention, producers and consumers, if it exists."""
+        """Deletes the log with its messages, retention, producers and consumers, if it exists.
+
+        A consumer with unread messages gets `MessagesMissed`, even if the log is created again.
+        """
         return self._runner.run(self._state.apply(DeleteLog(), timeout))
 
     def move_consumer(self, name: Text, to: LogStart, *, timeout: Optional[float] = None) -> None:

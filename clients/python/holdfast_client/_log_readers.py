@@ -20,6 +20,7 @@ from ._log_types import (
     AdvanceCursor,
     AppendBatch,
     AtBeginning,
+    AtEnd,
     AtPosition,
     CursorKind,
     LogOperation,
@@ -29,7 +30,7 @@ from ._log_types import (
     StoredBatch,
 )
 from ._logs import key_operations, list_of_messages
-from ._messages import NO_SESSION, Certainty, Error, LogPage, LogRead, LogWrite, LogWritten
+from ._messages import NO_SESSION, Certainty, Error, LogConsume, LogPage, LogRead, LogWrite, LogWritten
 from ._process import current_process
 from ._steps import Flow, Signal, Undo, Wait
 from ._traffic import Lane
@@ -81,6 +82,8 @@ class ReaderState:
         """The number of batches in the last page."""
         self._fetches: dict[bool, Fetch] = {}
         """The last ordinary read (`False`) and the last long poll (`True`)."""
+        self._failure: Optional[HoldfastError] = None
+        """The error that all later calls raise: a consumer was fenced, or its commit has failed."""
         self._changed = Signal()
         self._closed = Signal()
         self._begin(start)
@@ -92,16 +95,16 @@ class ReaderState:
             if fetch.is_outstanding():
                 fetch.cancel.notify()
 
-    def resolve(self) -> Flow[None]:
-        """Waits until the reader knows the position of its start."""
-        while self.position == UNRESOLVED:
+    def fix_end(self) -> Flow[None]:
+        """Waits until a reader from the end knows where that is."""
+        while self._lacks_end():
             self._check_usable()
             self._check_open()
             self._raise_error()
             yield from self._pause(self._fetch(wait=False), float("inf"))
 
-    def resolve_later(self) -> None:
-        """Starts to resolve the start in the background. The client's later writes wait for that, and the first read reports a failure."""
+    def fix_end_later(self) -> None:
+        """Starts `fix_end` in the background. The client's later writes wait for that, and the first read reports a failure."""
         fetch = self._fetch(wait=False)
         fetch.is_awaited = True
         self._core.end_reads[fetch.done] = None
@@ -122,7 +125,7 @@ class ReaderState:
         self._check_open()
         # Only a request that starts after this call proves that the reader has caught up.
         earlier = self._fetches.get(False)
-        if self.position != UNRESOLVED:
+        if not self._lacks_end():
             self._error = None
         while not self._fill():
             self._raise_error()
@@ -151,11 +154,16 @@ class ReaderState:
         self._has_missed = False
         self._error = None
 
+    def _lacks_end(self) -> bool:
+        return isinstance(self._read.start, AtEnd)
+
     def _check_open(self) -> None:
         if self._closed.was_notified:
             raise HoldfastError("the log reader is closed", Code.SHUTTING_DOWN)
 
     def _check_usable(self) -> None:
+        if self._failure:
+            raise copy_of(self._failure)
         self._core.check_open()
 
     def _raise_error(self) -> None:
@@ -237,25 +245,34 @@ class ReaderState:
             return
         fetch.is_started = True
         # Only the first attempt is a long poll. A retry that waited again at another node would exceed the deadline.
-        attempts = iter([fetch.read._replace(wait=fetch.wait)])
+        attempts, retry = iter([self._request(fetch.read._replace(wait=fetch.wait))]), self._request(fetch.read)
         lane, hold = (Lane.WATCH, WAIT_SECONDS) if fetch.wait else (None, 0.0)
         answer: Union[None, LogPage, HoldfastError] = None
         try:
             self._check_open()
             until = self._core.until(self._timeout)
             answer, _ = yield from self._core.exchange(
-                lambda: next(attempts, fetch.read), until, LogPage, lane=lane, cancel=fetch.cancel, hold_seconds=hold
+                lambda: next(attempts, retry), until, LogPage, lane=lane, cancel=fetch.cancel, hold_seconds=hold
             )
         except HoldfastError as error:
             answer = error
         finally:
             self._core.end_reads.pop(fetch.done, None)
             fetch.done.notify()
-        if fetch.read is self._read and isinstance(answer, LogPage):
+        if isinstance(answer, Fenced):
+            self._end(answer)
+        elif fetch.read is self._read and isinstance(answer, LogPage):
             fetch.is_caught_up = not answer.batches and not answer.more
             self._add(answer)
         elif fetch.read is self._read and isinstance(answer, HoldfastError) and fetch.is_awaited:
             self._error = answer
+        self._changed.notify()
+
+    def _request(self, read: LogRead) -> Union[LogRead, LogConsume]:
+        return read
+
+    def _end(self, error: HoldfastError) -> None:
+        self._failure = self._failure or error
         self._changed.notify()
 
     def _add(self, page: LogPage) -> None:
@@ -280,8 +297,6 @@ class ConsumerState(ReaderState):
         self._sequence = 0
         self._process = current_process()
         self._is_committing = False
-        self._failure: Optional[HoldfastError] = None
-        """The error of the commit that has ended the consumer."""
 
     @classmethod
     def open(cls, core: Core, log: bytes, name: Text, messages_max: int, bytes_max: int, timeout: Optional[float]) -> Flow[ConsumerState]:
@@ -314,16 +329,13 @@ class ConsumerState(ReaderState):
             raise
         self._sequence, self._is_committing = self._sequence + 1, False
 
-    def _end(self, error: HoldfastError) -> None:
-        self._failure = self._failure or error
-        self._changed.notify()
+    def _request(self, read: LogRead) -> LogConsume:
+        return LogConsume(read, self._name, self._epoch)
 
     def _check_usable(self) -> None:
         if not self._process.is_current():
             problem = f"the consumer belongs to process {self._process.pid} and cannot be used after a fork; open one in this process"
             raise Fenced(problem, Code.FENCED)
-        if self._failure:
-            raise copy_of(self._failure)
         super()._check_usable()
 
 

@@ -1,6 +1,6 @@
-"""The data types of logs. A type's position in its union is its tag in the protocol.
+"""The data types of logs. A start's position in its union is its tag in the protocol.
 
-The actions that restore a log are missing, because only the CLI uses them.
+The actions that restore a log, or that open a consumer at a position, are missing, because only the CLI uses them.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 from enum import IntEnum
-from typing import Literal, NamedTuple, Optional, Union
+from typing import Annotated, Literal, NamedTuple, Optional, Union
 
-from ._codec import Text, u64
+from ._codec import Codec, Text, list_of, one_of, record_of, u32, u64
 from ._types import POSITION_MAX
 
 
@@ -39,6 +39,16 @@ class ConsumerStatus(NamedTuple):
     """The position from which the consumer continues."""
     lag: u64
     """The number of retained messages from that position on."""
+    missed: bool = False
+    """Whether messages that the consumer had not committed were discarded. Its next read raises `MessagesMissed`."""
+
+
+class ProducerStatus(NamedTuple):
+    """The progress of a named producer."""
+
+    name: bytes
+    count: int  # type: ignore[assignment]
+    """The number of messages that were stored under this name."""
 
 
 class LogStatus(NamedTuple):
@@ -59,6 +69,26 @@ class LogStatus(NamedTuple):
     producers: u64
     """The number of named producers."""
     consumers: Sequence[ConsumerStatus]
+
+
+_CONSUMER_V10 = record_of(ConsumerStatus, missed=Codec(lambda out, missed: None, lambda reader: False))
+LogStatusV10 = Annotated[LogStatus, record_of(LogStatus, consumers=list_of(_CONSUMER_V10))]
+"""A status from a node with protocol version 10, which does not report `missed`."""
+
+
+class Fingerprint(NamedTuple):
+    """Identifies the messages of a named producer."""
+
+    checksum: u32
+    """The CRC-32 of all messages that were stored under the name, each with its length as in a batch."""
+    source: bytes = b""
+    """Where the CLI has read the last message."""
+
+
+class StoredProducer(NamedTuple):
+    name: bytes
+    progress: u64
+    fingerprint: Optional[Fingerprint]
 
 
 class StoredBatch(NamedTuple):
@@ -147,17 +177,39 @@ class Trim(NamedTuple):
     before: u64
 
 
-class Retain(NamedTuple):
-    retention: LogRetention
-
-
 class DeleteLog(NamedTuple):
     pass
 
 
-LogAction = Union[AppendBatch, OpenCursor, AdvanceCursor, MoveConsumer, ForgetCursor, Trim, Retain, DeleteLog]
+class SaveFingerprint(NamedTuple):
+    name: Text
+    progress: u64
+    fingerprint: Fingerprint
+
+
+class Limit(NamedTuple):
+    """Changes the retention. `None` keeps a limit, and 0 removes it."""
+
+    age_ms: Optional[u64]
+    size_bytes: Optional[u64]
+
+
+LogAction = Union[AppendBatch, OpenCursor, AdvanceCursor, MoveConsumer, ForgetCursor, Trim, DeleteLog, SaveFingerprint, Limit]
+_ACTIONS = one_of(
+    {
+        0: AppendBatch,
+        1: OpenCursor,
+        2: AdvanceCursor,
+        3: MoveConsumer,
+        4: ForgetCursor,
+        5: Trim,
+        7: DeleteLog,
+        12: SaveFingerprint,
+        13: Limit,
+    }
+)
 
 
 class LogOperation(NamedTuple):
     log: Text
-    action: LogAction
+    action: Annotated[LogAction, _ACTIONS]

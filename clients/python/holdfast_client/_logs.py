@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Optional
+from enum import Enum
+from typing import Final, Optional, Union
 
 from ._calls import Writes, check_deletes
 from ._codec import Text, to_bytes
@@ -14,20 +15,30 @@ from ._log_types import (
     AtEnd,
     AtPosition,
     AtTime,
+    Limit,
     LogAction,
     LogOperation,
-    LogRetention,
     LogStart,
     LogStatus,
     MoveConsumer,
-    Retain,
+    ProducerStatus,
+    StoredProducer,
     read_start_of,
 )
-from ._messages import LogList, LogPage, LogRead, LogStatuses, LogWrite, LogWritten
+from ._messages import LogDescriptions, LogList, LogPage, LogProducerList, LogProducers, LogRead, LogStatuses, LogWrite, LogWritten
 from ._steps import Flow
 from ._transactions import Add, Advance, Delete, Operation, Put, Require
-from ._types import POSITION_MAX, Keys, range_of
+from ._types import POSITION_MAX, KeyRange, Keys, range_of
 from .errors import check
+
+
+class Keep(Enum):
+    """The default of a retention limit, which leaves the limit unchanged."""
+
+    KEEP = "keep"
+
+
+KEEP: Final = Keep.KEEP
 
 
 class LogState:
@@ -50,11 +61,20 @@ class LogState:
     def status(self, timeout: Optional[float]) -> Flow[Optional[LogStatus]]:
         return next(iter((yield from list_logs(self._core, self.name, timeout))), None)
 
-    def retain(self, age: Optional[float], size_bytes: Optional[int], timeout: Optional[float]) -> Flow[None]:
+    def producers(self, timeout: Optional[float]) -> Flow[list[ProducerStatus]]:
+        stored = yield from list_producers(self._core, self.name, KeyRange.all(), timeout)
+        return [ProducerStatus(producer.name, producer.progress) for producer in stored]
+
+    def retain(self, age: Union[float, None, Keep], size_bytes: Union[int, None, Keep], timeout: Optional[float]) -> Flow[None]:
+        check(age is not KEEP or size_bytes is not KEEP, "retain needs age or size_bytes; pass None to remove a limit")
         # The protocol's 0 means no limit, which is the opposite of what a caller who passes 0 expects.
-        check(age is None or 0.001 <= age < POSITION_MAX // 1000, f"age must be at least 0.001 s, or None for no limit, got {age}")
-        check(size_bytes is None or size_bytes >= 1, f"size_bytes must be at least 1, or None for no limit, got {size_bytes}")
-        return self.apply(Retain(LogRetention(round((age or 0) * 1000), size_bytes or 0)), timeout)
+        if age is not KEEP and age is not None:
+            check(0.001 <= age < POSITION_MAX // 1000, f"age must be at least 0.001 s, or None for no limit, got {age}")
+        if size_bytes is not KEEP and size_bytes is not None:
+            check(size_bytes >= 1, f"size_bytes must be at least 1, or None for no limit, got {size_bytes}")
+        return self.apply(
+            Limit(None if age is KEEP else round((age or 0) * 1000), None if size_bytes is KEEP else size_bytes or 0), timeout
+        )
 
     def move_consumer(self, name: Text, to: LogStart, timeout: Optional[float]) -> Flow[None]:
         start = read_start_of(to)
@@ -75,12 +95,23 @@ class LogState:
 def list_logs(core: Core, names: Keys, timeout: Optional[float]) -> Flow[list[LogStatus]]:
     logs: list[LogStatus] = []
     unread = range_of(names)
+    expected: tuple[type[Union[LogDescriptions, LogStatuses]], ...] = (LogDescriptions, LogStatuses)
     while True:
-        page = yield from core.call(lambda: LogList(unread), core.until(timeout), LogStatuses)  # noqa: B023 (called in this iteration)
+        page = yield from core.call(lambda: LogList(unread), core.until(timeout), *expected)  # noqa: B023 (called in this iteration)
         logs += page.logs
         if not page.more:
             return logs
         unread = unread.after(page.logs[-1].name)
+
+
+def list_producers(core: Core, log: bytes, names: KeyRange, timeout: Optional[float]) -> Flow[list[StoredProducer]]:
+    producers: list[StoredProducer] = []
+    while True:
+        page = yield from core.call(lambda: LogProducers(log, names), core.until(timeout), LogProducerList)  # noqa: B023 (as above)
+        producers += page.producers
+        if not page.more:
+            return producers
+        names = names.after(page.producers[-1].name)
 
 
 def list_of_messages(values: Iterable[Text]) -> list[bytes]:

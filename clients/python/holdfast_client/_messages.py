@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
+from typing import Annotated, Any, Callable, NamedTuple, Optional, TypeVar, Union
 
 from . import _types
-from ._codec import Text, u8, u16, u32, u64, u128
-from ._log_types import LogOperation, LogStatus, ReadStart, StoredBatch
-from ._transactions import Operation, Result
+from ._codec import Text, number_extension, u8, u16, u32, u64, u128
+from ._log_types import Limit, LogOperation, LogStatus, LogStatusV10, ReadStart, SaveFingerprint, StoredBatch, StoredProducer
+from ._transactions import Operation, Result, compares_counter
 from ._types import ChangePosition, Consistency, ConsumerOffset, EventKind, Item, Items, KeyChange, KeyRange, Keys
 
 M = TypeVar("M", bound=type)
@@ -37,6 +37,10 @@ def since(message: Any) -> int:
     """The lowest protocol version that supports the message."""
     if isinstance(message, LockRelease) and message.origin == NO_SESSION:
         return 3
+    if isinstance(message, (Transaction, Append, LogWrite)) and compares_counter(message.operations):
+        return 11
+    if isinstance(message, LogWrite) and any(isinstance(each.action, (SaveFingerprint, Limit)) for each in message.log_operations):
+        return 11
     return _NUMBERS[type(message)][1]
 
 
@@ -349,6 +353,19 @@ class LogList(NamedTuple):
     names: KeyRange
 
 
+@_message(0x63, since=11)
+class LogConsume(NamedTuple):
+    read: LogRead
+    consumer: Text
+    epoch: u64
+
+
+@_message(0x64, since=11)
+class LogProducers(NamedTuple):
+    log: Text
+    names: KeyRange
+
+
 # Responses.
 
 
@@ -651,7 +668,19 @@ class LogPage(NamedTuple):
 @_message(0xE2, since=10)
 class LogStatuses(NamedTuple):
     more: bool
+    logs: Sequence[LogStatusV10]
+
+
+@_message(0xE3, since=11)
+class LogDescriptions(NamedTuple):
+    more: bool
     logs: Sequence[LogStatus]
+
+
+@_message(0xE4, since=11)
+class LogProducerList(NamedTuple):
+    more: bool
+    producers: Sequence[StoredProducer]
 
 
 @_message(0xFF)
@@ -661,3 +690,4 @@ class Error(NamedTuple):
     message: str
     leader: Optional[Leader] = None
     retry_after_ms: Optional[u32] = None
+    last_position: Annotated[Optional[int], number_extension(1)] = None

@@ -20,13 +20,26 @@ from typing import Callable, Optional
 from ._batches import Followers
 from ._codec import Text, codec_of, to_bytes
 from ._core import BACKOFF_SECONDS_MIN, CLOSED, Core
-from ._log_batches import HEADER_BYTES_MAX, OVERHEAD_BYTES, encode_batch, packed_bytes_max
-from ._log_types import AdvanceCursor, AppendBatch, CursorKind, ForgetCursor, LogAction, LogOperation, OpenCursor
+from ._log_batches import HEADER_BYTES_MAX, OVERHEAD_BYTES, checksum_with_batch, encode_batch, packed_bytes_max
+from ._log_types import (
+    AdvanceCursor,
+    AppendBatch,
+    CursorKind,
+    Fingerprint,
+    ForgetCursor,
+    LogAction,
+    LogOperation,
+    OpenCursor,
+    SaveFingerprint,
+)
+from ._logs import list_producers
 from ._messages import NO_SESSION, Certainty, Error, LogWrite, LogWritten
 from ._process import current_process
+from ._resumption import Resumption
 from ._sessions import quietly
 from ._steps import Flow, Signal, Undo, Wait
 from ._transactions import OPERATION_BYTES, Condition, Require
+from ._types import KeyRange
 from .errors import Code, Fenced, HoldfastError, check, copy_of, error_of
 
 WINDOW = 5
@@ -74,7 +87,9 @@ class ProducerState:
 
     _sequence: int
 
-    def __init__(self, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float, opened: LogWritten) -> None:
+    def __init__(
+        self, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float, opened: LogWritten, checksum: Optional[int]
+    ) -> None:
         room = opened.bytes_max - sum(map(_size_of, requirements))
         self.resumed_count = opened.number
         self.message_bytes_max = room - OVERHEAD_BYTES
@@ -82,6 +97,9 @@ class ProducerState:
         self._log = log
         self._name = name
         """Empty for an unnamed producer."""
+        self._checksum = checksum
+        """The checksum of all messages under this name, up to the last sealed batch. `None` without a name, or if it is unknown."""
+        self._has_accepted = False
         self._requirements = requirements
         self._timeout = timeout
         self._batch_bytes = min(BATCH_BYTES, room)
@@ -111,7 +129,18 @@ class ProducerState:
     @classmethod
     def _open(cls, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: Optional[float]) -> Flow[ProducerState]:
         opened = yield from _write(core, log, OpenCursor(CursorKind.PRODUCER, name), core.until(timeout))
-        return cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened)
+        checksum = (yield from _read_checksum(core, log, name, opened.number, timeout)) if name else None
+        return cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened, checksum)
+
+    def begin_resume(self) -> Resumption:
+        self._check_unused()
+        return Resumption(self._name, self.resumed_count, self._checksum)
+
+    def finish_resume(self, skipped: Resumption) -> None:
+        self._check_unused()
+        skipped.verify()
+        if self._name:
+            self._checksum = skipped.checksum
 
     def send(self, value: bytes, timeout: Optional[float]) -> Flow[tuple[Batch, int]]:
         """Queues a message. Returns its batch, and its index there."""
@@ -132,10 +161,13 @@ class ProducerState:
             batch.values.append(value)
         else:
             batch = Batch([value], HEADER_BYTES_MAX + size)
+            self._has_accepted = True
             self._core.unflushed.add(self)
             self._batches.append(batch)
         index = len(batch.values) - 1
         self._start_worker()
+        if self._core.closed:  # A signal handler has closed the client, before or after the message was queued.
+            raise error_of(CLOSED._replace(certainty=Certainty.UNKNOWN))
         if self._process.is_exiting:
             yield from self._await_batch(batch, self._deadline(timeout))
         return batch, index
@@ -209,6 +241,9 @@ class ProducerState:
 
     def _deadline(self, timeout: Optional[float]) -> float:
         return float("inf") if timeout is None else self._core.now + timeout
+
+    def _check_unused(self) -> None:
+        check(not self._has_accepted, "cannot resume a producer that has accepted a message; call resume before the first send")
 
     def _check_usable(self) -> None:
         if not self._process.is_current():
@@ -352,6 +387,9 @@ class ProducerState:
         advance = AdvanceCursor(CursorKind.PRODUCER, self._name, self._epoch, self._sequence, self._progress)
         self._sequence += 1
         actions: list[LogAction] = [advance, AppendBatch(None, batch.data)]
+        if self._checksum is not None:
+            self._checksum = checksum_with_batch(self._checksum, batch.data)
+            actions.append(SaveFingerprint(self._name, self._progress, Fingerprint(self._checksum)))
         batch.write = LogWrite(NO_SESSION, self._requirements, [LogOperation(self._log, action) for action in actions])
         return batch.write
 
@@ -392,6 +430,16 @@ class ProducerState:
 def _write(core: Core, log: bytes, action: LogAction, until: float) -> Flow[LogWritten]:
     write = LogWrite(NO_SESSION, (), [LogOperation(log, action)])
     return (yield from core.call(lambda: write, until, LogWritten))
+
+
+def _read_checksum(core: Core, log: bytes, name: bytes, count: int, timeout: Optional[float]) -> Flow[Optional[int]]:
+    """The checksum of the `count` messages that were stored under a name, or `None` if their producer has not saved it."""
+    if count == 0:
+        return 0
+    stored = yield from list_producers(core, log, KeyRange.key(name), timeout)
+    if not stored or stored[0].progress != count:
+        raise Fenced(f"the producer {name.decode(errors='replace')!r} was replaced or forgotten while it was being opened", Code.FENCED)
+    return stored[0].fingerprint.checksum if stored[0].fingerprint else None
 
 
 def _size_of(requirement: Require) -> int:

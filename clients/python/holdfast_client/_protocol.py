@@ -13,7 +13,7 @@ from ._retries import RETRYABLE
 from .errors import Code
 
 VERSION_MIN = 1
-VERSION_MAX = 10
+VERSION_MAX = 11
 
 HANDSHAKE_BYTES_MAX = 16 << 10
 """The limit on a message body until the handshake is complete."""

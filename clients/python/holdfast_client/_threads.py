@@ -101,7 +101,14 @@ class Runner(BaseRunner):
             _thread.start_new_thread(self.call, (function,))
 
     def close(self, timeout: Optional[float]) -> None:
-        self.run(self.core.end(timeout))
+        self._check_process()
+        # A signal handler may close the client while the interrupted call holds the mutex, which the producers' threads need.
+        held = self._mutex._release_save() if self.core.unflushed and self._mutex._is_owned() else None
+        try:
+            self.run(self.core.end(timeout))
+        finally:
+            if held:
+                self._mutex._acquire_restore(held)
         self._pool.close()
         self.call(self.core.unflushed.report)
 

@@ -49,6 +49,8 @@ STATE_READS = frozenset(
         messages.Locks,
         messages.LogRead,
         messages.LogList,
+        messages.LogConsume,
+        messages.LogProducers,
     }
 )
 """The requests that read the replicated state, which any node can serve."""

@@ -85,15 +85,24 @@ class ValuesAre(NamedTuple):
         return _undecided()
 
 
-Condition = Union[ValueIs, VersionIs, CreateRevisionIs, ModRevisionIs, Holds, ValuesAre]
+class CounterIs(NamedTuple):
+    relation: Relation
+    key: Text
+    number: i64
+
+    def __bool__(self) -> bool:
+        return _undecided()
+
+
+Condition = Union[ValueIs, VersionIs, CreateRevisionIs, ModRevisionIs, Holds, ValuesAre, CounterIs]
 
 
 class Value:
     """Builds a transaction condition on a key's value: `Value("city") == "Bonn"`. Also supports `!=`, `<` and `>`.
 
-    Every comparison is false for a missing key. With a `KeyRange`, the range must not be empty and every value must
-    match. A transaction can compare at most 1,000 values in ranges. Pass the condition to `Require` or `If`; using it
-    as a Python boolean raises `TypeError`.
+    Values are compared as bytes; `Counter` compares numbers. Every comparison is false for a missing key. With a `KeyRange`,
+    the range must not be empty and every value must match. A transaction can compare at most 1,000 values in ranges. Pass the
+    condition to `Require` or `If`; using it as a Python boolean raises `TypeError`.
     """
 
     def __init__(self, key: Keys) -> None:
@@ -142,6 +151,18 @@ class _Number:
         return condition
 
 
+class Counter(_Number):
+    """Builds a transaction condition on the number in a counter: `Counter("stock") > 0`. Also supports `==`, `!=` and `<`.
+
+    As for `Add`, a missing key counts as 0, and a value that is not a decimal integer aborts the transaction with `NotACounter`.
+    """
+
+    _condition = CounterIs
+
+    def __init__(self, key: Text) -> None:
+        super().__init__(key)
+
+
 class Version(_Number):
     """Builds a transaction condition on the number of writes to a key since its creation: `Version("seat") == 0`.
 
@@ -188,7 +209,7 @@ class If(NamedTuple):
     """A transaction operation that runs `then` if all conditions are true, and `otherwise` if not. Its result is `Decided`.
 
     The conditions of every `If`, including nested ones, are evaluated against the state before the transaction. A
-    transaction has at most 64 `If` operations.
+    condition therefore cannot name a key that the transaction has already written. A transaction has at most 64 `If` operations.
     """
 
     conditions: Sequence[Condition]
@@ -238,6 +259,7 @@ class Read(Scan):
     """A transaction operation that reads a key or a `KeyRange`, including the preceding writes. Its result is `Found`.
 
     The options are those of `Client.range`. All reads of a transaction together return at most one page (1 MiB).
+    A transaction that writes fails with the code `TOO_LARGE` if a read without a `limit` does not fit.
     """
 
     def __new__(
@@ -296,6 +318,15 @@ def flatten(operations: Iterable[Operation]) -> Iterator[Operation]:
         yield operation
         if isinstance(operation, If):
             yield from flatten((*operation.then, *operation.otherwise))
+
+
+def compares_counter(operations: Iterable[Operation]) -> bool:
+    """Whether one of the operations has a `Counter` condition."""
+    for operation in flatten(operations):
+        conditions = operation.conditions if isinstance(operation, If) else operation if isinstance(operation, Require) else ()
+        if CounterIs in map(type, conditions):
+            return True
+    return False
 
 
 def appends(operation: Operation) -> bool:

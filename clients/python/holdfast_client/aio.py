@@ -11,13 +11,16 @@ was not sent yet, and may otherwise still take effect. A cancelled acquire is wi
 from __future__ import annotations
 
 import functools
-from collections.abc import AsyncIterator, Generator
+import itertools
+from collections.abc import AsyncIterable, AsyncIterator, Generator, Iterable, Iterator
+from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, Union, overload
 
 from . import _client as threads
 from . import _log_client as logs
 from ._calls import Writes
+from ._codec import Text
 from ._elections import Leader, LeadershipState
 from ._handles import (
     ClientHandle,
@@ -42,6 +45,7 @@ from ._messages import LockStatus
 from ._tasks import Runner
 from ._types import Event, KeyChange, RangeItem, Record
 
+M = TypeVar("M", bound=Text)
 T = TypeVar("T")
 
 if TYPE_CHECKING:
@@ -179,6 +183,30 @@ class Producer(ProducerHandle):
     # Unlike other cleanups, `close` waits for its turn, because it must not overtake an earlier `send`.
     close = _awaited(logs.Producer.close)
 
+    @overload
+    async def resume(self, messages: AsyncIterable[M]) -> AsyncIterator[M]: ...
+    @overload
+    async def resume(self, messages: Iterable[M]) -> Iterator[M]: ...
+    async def resume(self, messages: Union[AsyncIterable[M], Iterable[M]]) -> Union[AsyncIterator[M], Iterator[M]]:
+        """Skips the first `resumed_count` of `messages`, and returns an iterator over the rest, which is asynchronous if the input is.
+
+        Call it before the first `send`. Raises `ConditionFailed` if the input is shorter, or if the skipped messages differ from those
+        that were stored under this producer's name. Messages that release 0.1.6 has stored are only counted, once.
+        """
+        skipped = self._state.begin_resume()
+        rest = messages.__aiter__() if isinstance(messages, AsyncIterable) else iter(messages)
+        if isinstance(rest, AsyncIterator):
+            with suppress(StopAsyncIteration):
+                while not skipped.is_complete():
+                    skipped.skip(await rest.__anext__())
+                    await _await_turn(self._runner)
+        else:
+            for message in itertools.islice(rest, self.resumed_count):
+                skipped.skip(message)
+                await _await_turn(self._runner)  # A long input must not delay the keep-alives.
+        self._state.finish_resume(skipped)
+        return rest
+
     async def __aenter__(self) -> Self:
         return self
 
@@ -197,7 +225,7 @@ class LogReader(LogReaderHandle):
     Messages arrive once each and in order, across reconnects, leader changes and cancelled calls. A read raises `MessagesMissed` if
     unread messages were trimmed or the log was deleted. It raises `Unavailable` if the cluster is unreachable; read again to resume.
 
-    Awaiting the reader, or entering its `async with` block, waits until it knows the position of a start at the end or at a time.
+    Awaiting a reader from the end, or entering its `async with` block, waits until it knows where the end is.
     """
 
     _runner: Runner
@@ -219,7 +247,7 @@ class LogReader(LogReaderHandle):
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
-        await self._runner.run(self._state.resolve())
+        await self._runner.run(self._state.fix_end())
         return self
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
@@ -229,7 +257,8 @@ class LogReader(LogReaderHandle):
 class Consumer(LogReader):
     """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer`.
 
-    Only `commit` stores the position; closing the consumer does not.
+    Only `commit` stores the position; closing the consumer does not. If the consumer is opened again, moved or forgotten, its next
+    request raises `Fenced`, and so does a waiting read.
     """
 
     commit = _awaited(logs.Consumer.commit)
@@ -253,6 +282,7 @@ class Log(LogHandle):
     reader = _returning(logs.Log.reader, LogReader)
     consumer = _awaited(logs.Log.consumer, Consumer)
     status = _awaited(logs.Log.status)
+    producers = _awaited(logs.Log.producers)
     trim = _awaited(logs.Log.trim)
     retain = _awaited(logs.Log.retain)
     delete = _awaited(logs.Log.delete)
@@ -261,7 +291,7 @@ class Log(LogHandle):
     forget_producer = _awaited(logs.Log.forget_producer)
 
     def _fix_end(self, state: ReaderState) -> None:
-        self._runner.spawn(state.resolve_later)
+        self._runner.spawn(state.fix_end_later)
 
 
 class OptimisticTxn(OptimisticTxnHandle):

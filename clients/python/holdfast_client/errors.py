@@ -58,9 +58,11 @@ class HoldfastError(Exception):
     - `certainty`: a `Certainty` that states whether the request took effect.
     - `retry_after`: the delay in seconds that the cluster requests before a retry, or `None`.
     - `unsent_messages`: for the error of a producer or of `Client.close`, how many accepted messages are not known to be stored.
+    - `last_position`: for an append whose `after` did not match, the position of the log's last message; otherwise `None`.
     """
 
     unsent_messages = 0
+    last_position: Optional[int] = None
 
     def __init__(
         self, message: str, code: int = Code.INTERNAL, certainty: Certainty = Certainty.NOT_DONE, retry_after: Optional[float] = None
@@ -129,11 +131,14 @@ class Compacted(HoldfastError):
 
 
 class ConditionFailed(HoldfastError):
-    """A `Require` condition of a transaction was false, or an `OptimisticTxn` had conflicts until its timeout. Nothing was changed."""
+    """A `Require` condition of a transaction was false, or an `OptimisticTxn` had conflicts until its timeout. Nothing was changed.
+
+    Also raised if the `after` of an append does not match, with `last_position`, and if `Producer.resume` gets another input.
+    """
 
 
 class NotACounter(HoldfastError):
-    """An `add` failed because the value is not a decimal integer or the sum overflows a signed 64-bit integer. Nothing was changed."""
+    """The value of an `add` or a `Counter` is not a decimal integer, or the sum overflows 64 signed bits. Nothing was changed."""
 
 
 class QuotaExceeded(HoldfastError):
@@ -186,7 +191,9 @@ def error_of(answer: Error) -> HoldfastError:
         kind = QuotaExceeded
     code = Code(answer.code) if answer.code in _CODES else answer.code
     message = f"{answer.message} (the request may have taken effect)" if unknown else answer.message
-    return kind(message, code, answer.certainty, None if answer.retry_after_ms is None else answer.retry_after_ms / 1000)
+    error = kind(message, code, answer.certainty, None if answer.retry_after_ms is None else answer.retry_after_ms / 1000)
+    error.last_position = answer.last_position
+    return error
 
 
 def copy_of(error: HoldfastError) -> HoldfastError:
