@@ -39,6 +39,7 @@ class Script:
         self.core = Core(endpoints or ("a:1", "b:1", "c:1"), timeout, None, Random(1))
         self.core.now = 1000.0
         self.sent: list[tuple[str, Any]] = []
+        """The requests in order. Requests that are sent together have one scripted response, which is a list."""
         self.forwardable: list[bool] = []
         self.statuses: Iterator[Any] = iter(())
         """The scripted replies to status requests. Status requests are not recorded in `sent`."""
@@ -88,6 +89,6 @@ class Script:
         if record is m.Status:
             return next(self.statuses, NO_STATUS)
         self.forwardable.append(step.request.is_forwardable)
-        self.sent.append((step.address, codec_of(record).read(Reader(step.request.data))))
+        self.sent += [(step.address, codec_of(record).read(Reader(request.data))) for request in step.batch or (step.request,)]
         answer = next(iter(left))
         return answer() if callable(answer) else answer

@@ -203,7 +203,8 @@ class Progress(unittest.IsolatedAsyncioTestCase):
         # Regression: the connection sent the requests of cancelled calls.
         await self.client.put("unsent", "0")
         calls = [asyncio.ensure_future(self.client.add("unsent")) for _ in range(200)]
-        await asyncio.sleep(0)
+        if asyncio.get_running_loop().get_task_factory() is None:  # Eager tasks have already started.
+            await asyncio.sleep(0)
         for call in calls:
             call.cancel()
         await asyncio.wait(calls)

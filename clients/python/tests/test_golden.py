@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import unittest
 
@@ -15,6 +16,7 @@ from holdfast_client import _transactions as t
 from holdfast_client import _types as y
 from holdfast_client._calls import transaction_builder
 from holdfast_client._frames import FrameReader, encode_body, encode_frame
+from holdfast_client._log_batches import checksum_with_batch, checksum_with_message
 
 CLUSTER = 0x00112233445566778899AABBCCDDEEFF
 REQUEST_ID = 0x0102030405060708
@@ -25,7 +27,8 @@ TIME_MS = 1700000000000
 PLAIN_BATCH = b"\x01\x00\x01\x00\x03\x00\x04paid\x00\x04sent"
 MERGED_BATCH = b"\x01\x00\x02\xa0\x02\x03\xe8\x07\x00\x01\x00\x04paid\x00\x04sent\x04done"
 APPEND = g.AppendBatch(None, PLAIN_BATCH)
-RETENTION = g.LogRetention(60000, 1 << 30)
+PLAIN_CHECKSUM = 0xB8525202
+ORDERS = g.LogStatus(b"orders", 11, 303, 6, 45, g.LogRetention(60000, 1 << 30), False, 2, (g.ConsumerStatus(b"billing", 13, 4),))
 
 
 def log_write(*actions: g.LogAction) -> m.LogWrite:
@@ -52,6 +55,7 @@ SAMPLES = {
     "delete_range": m.DeleteRange(ORIGIN, JOBS),
     "delete_range_to_end": m.DeleteRange(ORIGIN, y.KeyRange(b"j", None)),
     "deleted": m.Deleted(12, 3),
+    "error_last_position": m.Error(402, m.Certainty.NOT_DONE, "the log has changed", last_position=303),
     "error_not_leader": m.Error(200, m.Certainty.NOT_DONE, "node 2 at 127.0.0.1:7401 leads", m.Leader(2, "127.0.0.1:7401"), None),
     "error_retry_after": m.Error(205, m.Certainty.NOT_DONE, "slow down", None, 100),
     "error_unknown": m.Error(203, m.Certainty.UNKNOWN, "a new leader came", None, None),
@@ -87,6 +91,7 @@ SAMPLES = {
     "hello_version_8": m.Hello(1, 8, None, "golden"),
     "hello_version_9": m.Hello(1, 9, None, "golden"),
     "hello_version_10": m.Hello(1, 10, None, "golden"),
+    "hello_version_11": m.Hello(1, 11, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
     "history_before": m.History(y.Consistency.LINEARIZABLE, b"city", 9, 10),
     "history_page": m.HistoryPage(
@@ -138,22 +143,29 @@ SAMPLES = {
         (t.Put(b"city", b"Berlin"),),
         (g.LogOperation(b"orders", g.AdvanceCursor(g.CursorKind.CONSUMER, b"billing", 9, 2, 13)), g.LogOperation(b"invoices", APPEND)),
     ),
+    "log_consume": m.LogConsume(m.LogRead(b"orders", 7, g.AtPosition(11), True), b"billing", 9),
     "log_delete": log_write(g.DeleteLog()),
+    "log_descriptions": m.LogDescriptions(True, (ORDERS._replace(consumers=(g.ConsumerStatus(b"billing", 13, 4, True),)),)),
     "log_forget": log_write(g.ForgetCursor(g.CursorKind.PRODUCER, b"", 9)),
+    "log_limit": log_write(g.Limit(60000, None)),
     "log_list": m.LogList(y.KeyRange(b"or", b"os")),
     "log_move": log_write(g.MoveConsumer(b"billing", 11)),
     "log_open": log_write(g.OpenCursor(g.CursorKind.CONSUMER, b"billing")),
     "log_page": m.LogPage(7, 11, 304, True, (g.StoredBatch(300, TIME_MS, MERGED_BATCH), g.StoredBatch(303, TIME_MS + 5, PLAIN_BATCH))),
     "log_page_empty": m.LogPage(0, 1, 1, False, ()),
     "log_produce": log_write(g.AdvanceCursor(g.CursorKind.PRODUCER, b"shop", 9, 2, 13), APPEND),
+    "log_produce_fingerprint": log_write(
+        g.AdvanceCursor(g.CursorKind.PRODUCER, b"shop", 9, 2, 13), APPEND, g.SaveFingerprint(b"shop", 13, g.Fingerprint(PLAIN_CHECKSUM))
+    ),
+    "log_producer_list": m.LogProducerList(
+        True, (g.StoredProducer(b"old", 2, None), g.StoredProducer(b"shop", 13, g.Fingerprint(PLAIN_CHECKSUM, b"file")))
+    ),
+    "log_producers": m.LogProducers(b"orders", y.KeyRange.key(b"shop")),
     "log_read_beginning": m.LogRead(b"orders", 0, g.AtBeginning(), False),
     "log_read_end": m.LogRead(b"orders", 0, g.AtEnd(), True),
     "log_read_position": m.LogRead(b"orders", 7, g.AtPosition(11), True),
     "log_read_time": m.LogRead(b"orders", 0, g.AtTime(TIME_MS), False),
-    "log_retain": log_write(g.Retain(RETENTION)),
-    "log_statuses": m.LogStatuses(
-        True, (g.LogStatus(b"orders", 11, 303, 6, 45, RETENTION, False, 2, (g.ConsumerStatus(b"billing", 13, 4),)),)
-    ),
+    "log_statuses": m.LogStatuses(True, (ORDERS,)),
     "log_trim": log_write(g.Trim(11)),
     "log_written": m.LogWritten(12, 10, 1 << 20),
     "member_add": m.ChangeMembers(m.Change.ADD, 4, 1),
@@ -248,6 +260,7 @@ SAMPLES = {
             t.Advance(b"register", 41),
         ),
     ),
+    "transaction_on_counter": m.Transaction(ORIGIN, (t.Require(t.Counter(b"stock") > -1),)),
     "transaction_on_values": m.Transaction(ORIGIN, (t.Require(t.ValuesAre(t.Relation.EQUAL, JOBS, b"done")),)),
     "transaction_done": m.TransactionDone(
         12,
@@ -280,6 +293,9 @@ SAMPLES = {
 # Only the administrative commands of the CLI use these messages, so this client does not implement them.
 BULK_MESSAGES = {"import", "import_tree", "lease_grant", "lease_revoke", "leases", "set_priority", "bulk_done", "lease_list"}
 BULK_MESSAGES |= {"set_quota", "remove_quota", "quotas", "clients", "quota_list", "client_list", "log_begin_restore", "log_restore"}
+BULK_MESSAGES |= {"log_open_at", "log_preview"}
+# Only clients of protocol version 10 send this message.
+BULK_MESSAGES |= {"log_retain"}
 
 
 class Golden(unittest.TestCase):
@@ -300,6 +316,17 @@ class Golden(unittest.TestCase):
         ]
         frame = encode_frame(REQUEST_ID, encode_body(transaction_builder(operations)(ORIGIN)))
         self.assertEqual(frame.hex(), (GOLDEN / "append.bin").read_bytes().hex())
+
+    def test_checksum_of_messages_does_not_depend_on_their_batches(self) -> None:
+        self.assertEqual(checksum_with_batch(0, PLAIN_BATCH), PLAIN_CHECKSUM)
+        self.assertEqual(functools.reduce(checksum_with_message, [b"paid", b"", b"sent"], 0), PLAIN_CHECKSUM)
+
+    def test_new_actions_and_conditions_need_version_11(self) -> None:
+        counted = t.If([], then=[t.If([t.Counter("stock") == 0], then=[])])
+        new = [*map(SAMPLES.get, ("log_limit", "log_produce_fingerprint", "transaction_on_counter")), m.Transaction(ORIGIN, [counted])]
+        new.append(log_write(APPEND)._replace(operations=[t.Require(t.Counter("stock") == 0)]))
+        self.assertEqual({encode_body(message).since for message in new}, {11})
+        self.assertEqual([encode_body(SAMPLES[name]).since for name in ("log_produce", "transaction")], [10, 3])
 
     def test_every_message_has_a_file(self) -> None:
         self.assertEqual({type(message) for message in SAMPLES.values()}, set(m.KINDS.values()))

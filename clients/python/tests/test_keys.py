@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 import unittest
+from typing import Callable
 
 from support import (
     cluster,
@@ -11,7 +12,7 @@ from support import (
     in_threads,
 )
 
-from holdfast_client import Code, Compacted, Filter, HoldfastError, KeyRange, Order, Unavailable
+from holdfast_client import Code, Compacted, Delete, Filter, HoldfastError, If, KeyRange, Order, Unavailable
 
 
 class Keys(unittest.TestCase):
@@ -28,6 +29,36 @@ class Keys(unittest.TestCase):
         self.assertEqual(self.client.delete("city"), (second + 1, 1))
         self.assertFalse(self.client.delete("city"))
         self.assertIsNone(self.client.get("city"))
+
+    def test_delete_refuses_a_range_whose_end_was_omitted(self) -> None:
+        # `KeyRange("cart/1")` deleted all later keys, and an empty prefix all keys.
+        log = self.client.log("deletes")
+        self.addCleanup(log.delete)
+        consumer = log.consumer("billing")
+        deletes: list[Callable[[KeyRange], object]] = [
+            self.client.delete,
+            lambda keys: self.client.pipeline().delete(keys).run(),
+            lambda keys: self.client.transaction([If([], then=[], otherwise=[Delete(keys)]), Delete("other")]),
+            lambda keys: self.client.pipeline().transaction([Delete(keys)]).run(),
+            lambda keys: log.append("a", operations=[Delete(keys)]),
+            lambda keys: consumer.commit([Delete(keys)]),
+        ]
+        for key in ("app", "cart/1", "user", b"\xff\xff"):
+            self.client.put(key, "x")
+        for keys in (KeyRange("cart/1"), KeyRange("cart/1", None), KeyRange(), KeyRange.prefix(""), KeyRange.starting_at("")):
+            for delete in deletes:
+                self.assertRaisesRegex(HoldfastError, "has no end", delete, keys)
+        named = (KeyRange.prefix(b"\xff"), KeyRange.all().after(b"cart/1"), KeyRange.starting_at("cart/1"), KeyRange.all())
+        self.assertEqual([self.client.delete(keys).deleted for keys in named], [1, 1, 1, 1])
+
+    def test_range_fails_if_its_revision_is_compacted_between_pages(self) -> None:
+        for number in range(8):
+            self.client.put(f"page/{number}", bytes(300_000))
+        pages = self.client.range(KeyRange.prefix("page/"))
+        next(pages)
+        self.client.compact(self.client.put("page/7", "later"))
+        for _ in range(2):
+            self.assertRaises(Compacted, list, pages)
 
     def test_key_with_a_ttl_expires(self) -> None:
         watcher = self.client.watch("seen")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import unittest
+import zlib
 from typing import Any
 
 from script import BROKEN, Script, advance
@@ -12,16 +14,26 @@ from holdfast_client import _messages as m
 from holdfast_client._calls import Writes
 from holdfast_client._log_batches import encode_batch
 from holdfast_client._log_readers import ConsumerState, ReaderState
-from holdfast_client._log_types import AtBeginning, LogRetention, LogStatus, StoredBatch
+from holdfast_client._log_types import (
+    AtBeginning,
+    AtEnd,
+    Fingerprint,
+    LogRetention,
+    LogStatus,
+    SaveFingerprint,
+    StoredBatch,
+    StoredProducer,
+)
 from holdfast_client._logs import LogState, list_logs
 from holdfast_client._optimistic import OptimisticTxnState
-from holdfast_client._producers import BATCH_BYTES, BATCHES_MAX, WINDOW, ProducerState
+from holdfast_client._producers import BATCH_BYTES, BATCHES_MAX, TIMEOUT_SECONDS, WINDOW, Batch, ProducerState
 from holdfast_client._records import trim_records
 from holdfast_client._steps import Flow
 from holdfast_client._transactions import DeletedCount
 from holdfast_client._types import Item, KeyRange, RangeItem, record_key
 
 FENCED = m.Error(Code.FENCED, Certainty.NOT_DONE, "fenced")
+FULL = m.Error(Code.RESOURCE_EXHAUSTED, Certainty.NOT_DONE, "the disk is full")
 
 
 def written(number: int, revision: int = 7) -> m.LogWritten:
@@ -48,15 +60,16 @@ class Producers(Scripted):
 
     def advances(self) -> list[Any]:
         """The epoch, sequence and progress of each batch that was sent."""
-        return [write.log_operations[0].action[2:] for write in self.script.messages() if len(write.log_operations) == 2]
+        return [write.log_operations[0].action[2:] for write in self.script.messages() if len(write.log_operations) > 1]
 
-    def start_workers(self) -> list[Flow[None]]:
-        """Runs each worker until it has sent its batch."""
-        workers = []
-        while self.core.spawned:
-            workers.append(self.core.spawned.pop())
-            advance(workers[-1])
-        return workers
+    def with_full_batches(self, count: int) -> tuple[ProducerState, list[tuple[Batch, int]]]:
+        """A producer on a fast link with `count` queued batches, and their receipts."""
+        producer = self.open()
+        self.core.queues.writes._window_bytes = 1 << 30
+        return producer, [self.script.play(producer.send(bytes(BATCH_BYTES), None), []) for _ in range(count)]
+
+    def sequences(self) -> list[int]:
+        return [sequence for _, sequence, _ in self.advances()]
 
     def test_lost_reply_is_followed_by_the_same_batch(self) -> None:
         producer = self.open()
@@ -85,22 +98,63 @@ class Producers(Scripted):
         not_holder = m.Error(Code.NOT_HOLDER, Certainty.NOT_DONE, "not held")
         self.assertRaises(OutcomeUnknown, self.script.play, producer.flush(None), [BROKEN, not_holder])
 
-    def test_window_counts_from_the_oldest_unanswered_batch(self) -> None:
-        producer = self.open("shop")
-        receipts = [self.script.play(producer.send(bytes(BATCH_BYTES), None), []) for _ in range(BATCHES_MAX)]
-        self.core.queues.writes._window_bytes = 1 << 30
-        oldest, *later = self.start_workers()
-        self.assertEqual(len(later), WINDOW - 1)
-        self.core._discovered_from = "a:1"
-        for worker in later:
-            self.assertRaises(StopIteration, worker.send, written(50))
-        self.assertEqual(self.start_workers(), [])
+    def test_window_of_batches_leaves_in_order_on_one_connection(self) -> None:
+        # Each batch had its own worker and connection, so batches overtook each other, and the cluster wrote each several times.
+        producer, receipts = self.with_full_batches(BATCHES_MAX)
+        (worker,) = self.core.spawned
+        self.core.spawned.clear()
+        self.assertEqual(len(advance(worker).batch), WINDOW)
         self.assertRaises(OutcomeUnknown, self.script.play, producer.wait(*receipts[1], 1), [])
         self.assertRaises(Unavailable, self.script.play, producer.send(b"a", 1), [])
+        self.assertEqual(self.core.spawned, [])
 
-        self.assertRaises(StopIteration, oldest.send, FENCED)
-        for receipt in receipts:
-            self.assertRaises(Fenced, self.script.play, producer.wait(*receipt, None), [])
+    def test_later_batches_wait_until_the_oldest_is_stored(self) -> None:
+        producer, receipts = self.with_full_batches(BATCHES_MAX)
+        responses = [[written(1), *[BROKEN] * 4], BROKEN, *map(written, range(2, 6)), list(map(written, range(6, 9)))]
+        self.script.play(producer.flush(None), responses)
+        self.assertEqual(self.sequences(), [0, 1, 2, 3, 4, 1, 1, 2, 3, 4, 5, 6, 7])
+        self.assertEqual([self.script.play(producer.wait(*receipt, None), []) for receipt in receipts], list(range(1, 9)))
+
+    def test_batch_that_followed_another_into_a_lost_connection_is_in_doubt(self) -> None:
+        producer, receipts = self.with_full_batches(2)
+        self.assertRaises(OutcomeUnknown, self.script.play, producer.flush(None), [[written(1), BROKEN], FENCED])
+        self.assertEqual(self.script.play(producer.wait(*receipts[0], None), []), 1)
+
+    def test_full_cluster_is_retried_with_the_oldest_batch(self) -> None:
+        # The first `resource_exhausted` ended the producer, and discarded its messages.
+        producer, _ = self.with_full_batches(2)
+        self.script.play(producer.flush(None), [[FULL, FULL], FULL, written(1), written(2)])
+        self.assertEqual(self.sequences(), [0, 1, 0, 0, 1])
+
+    def test_full_cluster_ends_the_producer_at_its_timeout(self) -> None:
+        producer, began = self.with_full_batches(1)[0], self.core.now
+        with self.assertRaises(HoldfastError) as raised:
+            self.script.play(producer.flush(None), itertools.repeat(FULL))
+        error = raised.exception
+        self.assertEqual((error.code, error.certainty, error.unsent_messages), (Code.RESOURCE_EXHAUSTED, Certainty.NOT_DONE, 1))
+        self.assertEqual(self.core.now - began, TIMEOUT_SECONDS)
+        self.assertLess(len(self.sequences()), TIMEOUT_SECONDS + 10)
+
+    def test_expired_cursor_is_replaced_once_the_cluster_has_room(self) -> None:
+        producer, _ = self.with_full_batches(1)
+        self.script.play(producer.flush(None), [FENCED, FULL, written(0, 9), written(30)])
+        self.assertEqual(self.advances(), [(7, 0, 1), (9, 0, 1)])
+
+    def test_count_without_a_fingerprint_gets_one_only_through_resume(self) -> None:
+        for resumes, saved in ((False, []), (True, [SaveFingerprint(b"old", 2, Fingerprint(zlib.crc32(b"\x01a\x01b")))])):
+            listed = m.LogProducerList(False, [StoredProducer(b"old", 1, None)])
+            producer = self.script.play(ProducerState.open(self.core, b"log", "old", (), None), [written(1), listed])
+            if resumes:
+                skipped = producer.begin_resume()
+                skipped.skip("a")
+                producer.finish_resume(skipped)
+            self.script.play(producer.send(b"b", None), [])
+            self.script.play(producer.flush(None), [written(20)])
+            self.assertEqual([operation.action for operation in self.script.messages()[-1].log_operations[2:]], saved)
+
+    def test_producer_that_is_replaced_before_it_has_read_its_fingerprint_is_fenced(self) -> None:
+        listed = m.LogProducerList(False, [StoredProducer(b"shop", 2, Fingerprint(5))])
+        self.assertRaises(Fenced, self.script.play, ProducerState.open(self.core, b"log", "shop", (), None), [written(1), listed])
 
     def test_flush_sends_the_batches_itself_if_no_thread_can_start(self) -> None:
         producer = self.open()
@@ -108,11 +162,11 @@ class Producers(Scripted):
         receipt = self.script.play(producer.send(b"a", None), [])
         self.assertEqual(self.script.play(producer.wait(*receipt, 5), [written(20)]), 20)
 
-    def test_closing_the_client_fails_the_queued_messages(self) -> None:
+    def test_closing_the_client_fails_the_messages_that_are_queued_at_its_timeout(self) -> None:
         producer = self.open()
         self.script.play(producer.send(b"a", None), [])
-        self.start_workers()
-        self.core.closed = True
+        advance(self.core.spawned.pop())
+        self.script.play(self.core.end(1), [])
         self.assertRaisesRegex(OutcomeUnknown, "closed before the producer was flushed", self.script.play, producer.flush(None), [])
 
 
@@ -150,6 +204,23 @@ class Readers(Scripted):
             self.assertRaisesRegex(HoldfastError, "invalid batch at position 6", self.script.play, self.reader.next(None), [])
         self.assertEqual(self.reader.position, 6)
 
+    def test_write_waits_until_an_earlier_reader_has_found_the_end(self) -> None:
+        ReaderState(self.core, b"log", AtEnd(), 1000, 1000, None).fix_end_later()
+        self.script.play(LogState(self.core, Writes(self.core), "log").append(["a"], None, (), None), [page(5), written(5)])
+        self.assertEqual(list(map(type, self.script.messages())), [m.LogRead, m.LogWrite])
+
+    def test_failure_to_find_the_end_is_reported_by_the_first_read(self) -> None:
+        reader = ReaderState(self.core, b"log", AtEnd(), 1000, 1000, None)
+        reader.fix_end_later()
+        self.script.play(self.core.spawned.pop(), [m.Error(Code.PERMISSION_DENIED, Certainty.NOT_DONE, "denied")])
+        self.assertRaisesRegex(HoldfastError, "denied", self.script.play, reader.try_next(), [])
+
+    def test_fenced_prefetch_ends_the_consumer_before_its_buffered_messages(self) -> None:
+        consumer = ConsumerState(self.core, b"log", b"billing", written(5), 1, 1000, None)
+        self.assertEqual(self.values(consumer.next(None), [page(5, b"a", b"b", more=True)]), [b"a"])
+        self.script.play(self.core.spawned.pop(), [FENCED])
+        self.assertRaises(Fenced, self.script.play, consumer.next(None), [])
+
     def test_commit_is_resent_after_a_lost_reply(self) -> None:
         consumer = ConsumerState(self.core, b"log", b"billing", written(5), 1000, 1000, None)
         self.script.play(consumer.commit((), {}, None), [BROKEN, written(0)])
@@ -169,6 +240,11 @@ class Requests(Scripted):
         first, second = (LogStatus(name, 0, 0, 0, 0, LogRetention(), False, 0, ()) for name in (b"a", b"b"))
         logs = self.script.play(list_logs(self.core, KeyRange.all(), None), [m.LogStatuses(True, [first]), m.LogStatuses(False, [second])])
         self.assertEqual((logs, self.script.messages()[1].names.start), ([first, second], b"a\0"))
+
+    def test_listing_of_producers_continues_after_the_last_name(self) -> None:
+        pages = [m.LogProducerList(more, [StoredProducer(name, 3, None)]) for more, name in ((True, b"a"), (False, b"b"))]
+        producers = self.script.play(LogState(self.core, Writes(self.core), "log").producers(None), pages)
+        self.assertEqual((producers, self.script.messages()[1].names.start), ([(b"a", 3), (b"b", 3)], b"a\0"))
 
     def test_draft_with_a_record_is_not_resent_after_a_lost_reply(self) -> None:
         draft = OptimisticTxnState(self.core, Writes(self.core), None)

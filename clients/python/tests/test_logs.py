@@ -4,13 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 from typing import Any
 
 from concurrency import concurrently
 from forking import Child
-from support import TIMEOUT, AsyncClusterTest, ClusterTest, connect, eventually, failover_cluster, kill_leader, set_deadline, wait_for
+from support import (
+    TIMEOUT,
+    AsyncClusterTest,
+    ClusterTest,
+    cluster,
+    connect,
+    eventually,
+    failover_cluster,
+    kill_leader,
+    set_deadline,
+    wait_for,
+)
 
 from holdfast_client import (
     Add,
@@ -60,6 +72,12 @@ def is_polling(reader: Any) -> bool:
     return bool(poll and poll.is_started and poll.is_outstanding())
 
 
+def entries_without_change() -> int:
+    """How many Raft entries of the shared cluster have created no revision, plus a constant."""
+    leader = next(node for node in cluster().status() if node["node"] == node["leader"])
+    return int(leader["applied"] - leader["revision"])
+
+
 class LogTest(ClusterTest):
     def setUp(self) -> None:
         super().setUp()
@@ -67,7 +85,10 @@ class LogTest(ClusterTest):
 
     def tearDown(self) -> None:
         for status in self.client.logs():
-            self.client.log(status.name).delete()
+            log = self.client.log(status.name)
+            for consumer in status.consumers:  # One with unread messages would outlive its log.
+                log.forget_consumer(consumer.name)
+            log.delete()
 
     def stored(self) -> list[bytes]:
         return values_of(drain(self.log.reader()))
@@ -94,6 +115,23 @@ class Appends(LogTest):
         self.assertRaises(ConditionFailed, self.log.append, "c", operations=[Require(exists("key"))])
         self.log.append("d", after=first, operations=[Put("key", "d")])
         self.assertEqual((self.stored(), self.client.count("key")), ([b"a", b"d"], 1))
+
+    def test_failed_after_gives_the_last_position(self) -> None:
+        # Only the text of the error distinguished a concurrent writer from a failed condition on a key.
+        last = self.log.append("a")
+        for after, operations, expected in ((0, [], last), (last, [Require(exists("key"))], None)):
+            with self.assertRaises(ConditionFailed) as raised:
+                self.log.append("b", after=after, operations=operations)
+            self.assertEqual(raised.exception.last_position, expected)
+
+    def test_retain_keeps_an_omitted_limit(self) -> None:
+        # Setting one limit removed the other, and a call without any removed both.
+        self.log.retain(size_bytes=1500)
+        self.log.retain(age=3600)
+        self.assertRaisesRegex(HoldfastError, "needs age or size_bytes", self.log.retain)
+        self.assertEqual(self.status().retention, (3_600_000, 1500))
+        self.log.retain(size_bytes=None)
+        self.assertEqual(self.status().retention, (3_600_000, 0))
 
     def test_invalid_arguments_change_nothing(self) -> None:
         self.assertRaisesRegex(TypeError, "list of messages", self.log.append_batch, "abc")
@@ -139,9 +177,41 @@ class Producers(LogTest):
         self.log.forget_producer("import")
         self.assertEqual(self.log.producer("import").resumed_count, 0)
 
+    def test_resume_refuses_another_input(self) -> None:
+        # A producer compared only a count, so it skipped the start of a new input.
+        rows = [b"ann", bytes(200), b"", b"eve"]
+        for end in (1, 3):
+            with self.log.producer("import") as producer:
+                for row in producer.resume(rows[:end]):
+                    producer.send(row)
+        with self.log.producer("import") as producer:
+            self.assertRaisesRegex(ConditionFailed, "stored 3 messages, but the input has only 2", producer.resume, rows[:2])
+            for other in ([b"bob", *rows[1:]], [b"an", b"n" + bytes(200), b""]):
+                self.assertRaisesRegex(ConditionFailed, "begins with other messages", producer.resume, other)
+            for row in producer.resume(iter(rows)):
+                producer.send(row)
+            self.assertRaisesRegex(HoldfastError, "before the first send", producer.resume, rows)
+        self.assertEqual(self.stored(), rows)
+
+    def test_named_producers_are_listed_without_being_fenced(self) -> None:
+        # Only opening a producer showed its count, which fenced it.
+        shop = self.log.producer("shop")
+        for producer in (shop, shop, self.log.producer("import"), self.log.producer()):
+            producer.send("a").wait()
+        self.assertEqual([(status.name, status.count) for status in self.log.producers()], [(b"import", 1), (b"shop", 2)])
+        shop.send("b").wait()
+
+    def test_busy_producer_writes_each_batch_once(self) -> None:
+        # Batches overtook each other, and the cluster rejected them only after it had written them.
+        before = entries_without_change()
+        with self.log.producer() as producer:
+            for _ in range(40):
+                producer.send(bytes(300_000))
+        self.assertLess(entries_without_change() - before, 10)
+
     def test_largest_message_fits_beside_a_condition_until_the_lock_is_lost(self) -> None:
         with self.client.lock("writer", ttl=TIMEOUT) as lock:
-            producer = self.log.producer(require=[holds(lock.name, lock.token)])
+            producer = self.log.producer("n" * 255, require=[holds(lock.name, lock.token)])
             with self.assertRaises(HoldfastError) as raised:
                 producer.send(bytes(producer.message_bytes_max + 1))
             self.assertEqual(raised.exception.code, Code.TOO_LARGE)
@@ -182,6 +252,20 @@ class Readers(LogTest):
         self.assertEqual(at_end.next(timeout=0.05), [])
         self.log.append("d")
         self.assertEqual(values_of(at_end.next()), [b"d"])
+
+    def test_reader_from_the_end_gets_the_messages_since_it_was_opened(self) -> None:
+        # The first read determined the end, so a reply to a request was missed.
+        self.log.append("old")
+        reader = self.log.reader("end")
+        self.log.append("reply")
+        self.assertEqual(values_of(self.log.reader(reader.position).try_next()), [b"reply"])
+        self.assertEqual(values_of(reader.try_next()), [b"reply"])
+
+    def test_unresolved_position_is_not_a_start(self) -> None:
+        # It was 0, so a program that saved it replayed the whole log.
+        position = self.log.reader(datetime.now(timezone.utc)).position
+        self.assertRaisesRegex(ValueError, "has not found its start", self.log.reader, position)
+        self.assertRaisesRegex(ValueError, "has not found its start", self.log.move_consumer, "billing", position)
 
     def test_position_resumes_within_a_batch(self) -> None:
         self.log.append_batch(numbered(5, 100))
@@ -244,6 +328,39 @@ class Consumers(LogTest):
         self.assertRaises(ConditionFailed, consumer.commit)
         self.assertEqual((values_of(self.log.consumer("billing").next()), self.client.log("copies").status()), ([b"a"], None))
 
+    def test_waiting_consumer_is_fenced_at_once(self) -> None:
+        # A read had no epoch, so a moved or replaced consumer kept waiting, and then received further messages.
+        self.log.append("a")
+        for fence in (self.log.consumer, self.log.forget_consumer, lambda name: self.log.move_consumer(name, "beginning")):
+            with ThreadPoolExecutor() as pool, self.log.consumer("billing") as consumer:
+                drain(consumer)
+                reading = pool.submit(consumer.next)
+                wait_for(lambda: is_polling(consumer), "the long poll")
+                fence("billing")
+                self.assertRaises(Fenced, reading.result, TIMEOUT / 2)
+                self.assertRaises(Fenced, consumer.try_next)
+
+    def test_status_marks_an_overtaken_consumer(self) -> None:
+        # An overtaken consumer had the same status as one that had read everything.
+        positions = self.log.append_batch(numbered(3))
+        self.log.move_consumer("behind", "beginning")
+        self.log.move_consumer("current", positions[2])
+        self.log.trim(positions[2])
+        self.assertEqual([(status.lag, status.missed) for status in self.status().consumers], [(1, True), (1, False)])
+
+    def test_consumer_creates_no_log_and_learns_of_a_delete(self) -> None:
+        # Opening a consumer created its log, and a delete hid the consumer's unread messages.
+        waiting = self.log.consumer("billing")
+        self.assertEqual((waiting.try_next(), self.log.status()), ([], None))
+        self.log.append("lost")
+        self.assertEqual(values_of(waiting.next()), [b"lost"])
+        self.log.delete()
+        self.log.append("new")
+        consumer = self.log.consumer("billing")
+        self.assertRaises(MessagesMissed, consumer.next)
+        consumer.skip_missed()
+        self.assertEqual(values_of(consumer.next()), [b"new"])
+
     def test_consumer_is_moved_and_forgotten(self) -> None:
         positions = self.log.append_batch(numbered(3))
         starts: list[Any] = ["end", positions[2], "beginning"]
@@ -302,6 +419,30 @@ class Tasks(AsyncClusterTest):
             await (await self.log.producer()).send("a")
             self.assertEqual((await reading).value, b"a")
         self.assertEqual([message async for message in reader], [])
+
+    async def test_reader_from_the_end_gets_the_messages_since_it_was_opened(self) -> None:
+        # The first read determined the end, so a reply to a request was missed.
+        await self.log.append("old")
+        reader = self.log.reader("end")
+        await self.log.append("own")
+        awaited = await self.log.reader("end")
+        connect(self, cluster().endpoints).log("tasks").append("foreign")
+        self.assertEqual(values_of(await reader.try_next()), [b"own", b"foreign"])
+        self.assertEqual(values_of(await awaited.try_next()), [b"foreign"])
+
+    async def test_resume_takes_both_kinds_of_iterable(self) -> None:
+        async def rows(*values: str) -> AsyncIterator[str]:
+            for value in values:
+                yield value
+
+        async with await self.log.producer("import") as producer:
+            await producer.send("a")
+        async with await self.log.producer("import") as producer:
+            self.assertEqual(list(await producer.resume(["a", "b"])), ["b"])
+            self.assertEqual([row async for row in await producer.resume(rows("a", "b"))], ["b"])
+            for other in (rows(), rows("b", "a")):
+                with self.assertRaises(ConditionFailed):
+                    await producer.resume(other)
 
     async def test_cancelled_sends_are_not_stored_and_do_not_block_later_ones(self) -> None:
         values = numbered(20, 300_000)  # Each fills one batch.

@@ -45,7 +45,7 @@ class ConnectionStates(unittest.TestCase):
 
     def test_hello_is_sent_first_with_the_client_name(self) -> None:
         (hello,) = FrameReader(4096).receive(bytes(self.state.outgoing))
-        self.assertEqual(hello.message, m.Hello(1, 10, None, "test"))
+        self.assertEqual(hello.message, m.Hello(1, 11, None, "test"))
 
     def test_reordered_and_fragmented_responses_match_their_requests(self) -> None:
         self.handshake()

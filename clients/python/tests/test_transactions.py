@@ -15,6 +15,7 @@ from holdfast_client import (
     Add,
     Added,
     ConditionFailed,
+    Counter,
     Created,
     CreateRevision,
     Decided,
@@ -25,6 +26,7 @@ from holdfast_client import (
     If,
     KeyRange,
     ModRevision,
+    NotACounter,
     Order,
     Put,
     PutSequential,
@@ -38,8 +40,16 @@ from holdfast_client import (
 
 
 class Transactions(ClusterTest):
+    def test_counter_is_compared_as_a_number(self) -> None:
+        # Only bytes could be compared, so a stock of 9 counted as more than 10.
+        self.client.transaction([Put("stock", "9"), Put("city", "Bonn")])
+        self.assertRaises(ConditionFailed, self.client.transaction, [Require(Counter("stock") > 10), Add("stock", -10)])
+        self.assertRaises(NotACounter, self.client.transaction, [Require(Counter("city") == 0)])
+        conditions = [Counter("stock") == 9, Counter("stock") != 8, Counter("stock") < 10, Counter("missing") > -1]
+        self.client.transaction([*map(Require, conditions), Add("stock", -10), Require(Counter("stock") < 0)])
+
     def test_every_operation_returns_its_result(self) -> None:
-        self.client.put("job/1", "a")
+        self.client.transaction([Put("job/1", "a"), Put("mode", "a")])
         done = self.client.transaction(
             [
                 Require(exists("job/1")),
@@ -47,7 +57,7 @@ class Transactions(ClusterTest):
                 Add("jobs", 2),
                 Read(KeyRange.prefix("job/"), order=Order.DESCENDING, limit=1),
                 Delete(KeyRange.prefix("job/")),
-                If([Value("job/1") == "a"], then=[Add("then")], otherwise=[Add("otherwise")]),
+                If([Value("mode") == "a"], then=[Add("then")], otherwise=[Add("otherwise")]),
             ]
         )
         put, required, added, read, deleted, decided = (done.results[place] for place in (1, 0, 2, 3, 4, 5))
@@ -57,7 +67,6 @@ class Transactions(ClusterTest):
         self.assertTrue(read.more)
         self.assertEqual([(key, item.value, item.mod_revision) for key, item in read.items], [(b"job/2", b"b", done.revision)])
         self.assertEqual(deleted, DeletedCount(2))
-        # The conditions of an `If` see the state before the transaction.
         self.assertEqual(decided, Decided(True, (Added(1),)))
 
     def test_conditions_evaluate_like_their_operators(self) -> None:

@@ -18,7 +18,19 @@ from support import (
     wait_for,
 )
 
-from holdfast_client import ChangePosition, Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Unavailable, aio
+from holdfast_client import (
+    ChangePosition,
+    Client,
+    Compacted,
+    ConditionFailed,
+    Event,
+    EventKind,
+    HoldfastError,
+    Item,
+    KeyRange,
+    Unavailable,
+    aio,
+)
 from holdfast_client import _messages as m
 from holdfast_client._steps import Flow, Send, Unreachable
 from holdfast_client._types import RangeItem
@@ -196,6 +208,16 @@ class Watches(ClusterTest):
         self.assertEqual(self.client.readers(), [(b"index", revision)])
         self.client.commit_offset("index", 0)
         self.assertEqual(self.client.readers(), [])
+
+    def test_compact_refuses_to_discard_what_a_consumer_needs(self) -> None:
+        # A compaction discarded the changes that a stopped backup agent had not read.
+        read, unread, *_, last = [self.client.put("a", str(number)) for number in range(5)]
+        self.client.commit_offset("index", read)
+        self.addCleanup(self.client.commit_offset, "index", 0)
+        self.assertEqual(self.client.compact(unread), unread)
+        self.assertRaisesRegex(ConditionFailed, f"'index' still needs the changes from revision {unread}", self.client.compact, unread + 1)
+        self.assertEqual(self.client.compact(last - 1, force=True), last - 1)
+        self.assertEqual(self.client.compact(last), last)
 
 
 class LongPolls(unittest.TestCase):
