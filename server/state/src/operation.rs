@@ -12,7 +12,7 @@ use protocol::{
 };
 
 use crate::item::INLINE_BYTES_MAX;
-use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, RELEASE_0_2_LEVEL};
+use crate::level::{APPEND_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL, RELEASE_0_2_LEVEL};
 use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use engine::bytes_reader::{Cursor, length_u32};
 
@@ -253,7 +253,7 @@ impl<'a> Operations<'a> {
             (branches, kind_max) = (branches + u32::from(kind == IF), kind.max(kind_max));
         }
         match kind_max {
-            LOG.. => self.log_level(),
+            LOG.. => LOG_LEVEL,
             APPEND => APPEND_LEVEL,
             LEASE_CONDITION.. => LEASE_LEVEL,
             _ if branches > protocol::TRANSACTION_BRANCHES_MAX => LEASE_LEVEL,
@@ -777,6 +777,7 @@ impl Header {
     /// Returns whether the operation needs [`RELEASE_0_2_LEVEL`], which its kind does not show.
     fn is_of_release_0_2(self) -> bool {
         matches!(self.kind, CONDITION | REQUIRE) && self.variant & TARGET_MASK == TARGET_COUNTER
+            || self.kind == LOG && self.variant > LogOpcode::Merge as u8
     }
 
     fn relation(self) -> Relation {

@@ -2,8 +2,7 @@
 
 use protocol::{Batch, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX};
 
-use super::{Header, LOG, Operation, Operations};
-use crate::level::{LOG_LEVEL, RELEASE_0_2_LEVEL};
+use super::{LOG, Operation, Operations};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::log_format::{LogKeys, Part};
 
@@ -173,16 +172,6 @@ impl<'a> Operations<'a> {
             let Operation::Log(operation) = rest.split_first()?.0.operation else { return None };
             Some(operation)
         })
-    }
-
-    /// Returns the feature level that the operations on logs require.
-    pub(super) fn log_level(self) -> u16 {
-        let is_new = |it: &Header| it.kind == LOG && it.variant > LogOpcode::Merge as u8;
-        if self.headers().any(|(header, _)| is_new(&header)) {
-            RELEASE_0_2_LEVEL
-        } else {
-            LOG_LEVEL
-        }
     }
 
     /// Returns whether the operations on logs precede all others, and there is no `if` beside them.
