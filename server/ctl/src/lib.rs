@@ -34,7 +34,6 @@ pub mod quota;
 pub mod range;
 pub mod secret;
 pub mod session;
-pub mod shell;
 pub mod signals;
 pub mod status;
 pub mod steps;
@@ -49,3 +48,5 @@ pub mod txn;
 pub mod watch;
 mod write_session;
 pub mod znodes;
+
+pub use support::shell;

@@ -21,6 +21,7 @@ pub mod quorum;
 pub mod random;
 pub mod rate_limiter;
 pub mod readiness_probe;
+pub mod shell;
 pub mod text;
 pub mod toml_syntax;
 pub mod units;
