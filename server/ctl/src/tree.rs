@@ -1,7 +1,7 @@
 //! Reads the znode tree at one revision, through the native protocol.
 //!
-//! The tree is stored in reserved keys, so reading it needs the `backup` permission. ACLs do not
-//! apply. [`znode::keys`] defines the keys.
+//! The tree is stored in reserved keys, so reading it needs the `backup` permission. This module
+//! checks no ACL. [`znode::keys`] defines the keys.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -63,7 +63,12 @@ impl Tree {
     pub async fn open(client: &Client, revision: u64) -> Result<Option<Tree>, Error> {
         let root = client.get_at(revision, keys::ROOT).await?;
         let revision = if revision == 0 { root.revision } else { revision };
-        Ok(root.item.map(|_| Tree { client: client.clone(), revision }))
+        Ok(root.item.map(|_| Tree::at(client, revision)))
+    }
+
+    /// Returns the tree at a revision at which it is known to exist.
+    pub(crate) fn at(client: &Client, revision: u64) -> Tree {
+        Tree { client: client.clone(), revision }
     }
 
     /// The revision at which the tree is read.

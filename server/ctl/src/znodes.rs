@@ -1,12 +1,15 @@
 //! `holdfast znode`: browses and watches the znode tree of the ZooKeeper API.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use clap::Subcommand;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use support::json::insert_bytes;
-use znode::{Mode, Node};
+use znode::{AclEntry, Mode, Node, Permissions};
 
 use self::format::{node_json, path_arg};
+use self::visibility::{Visibility, protected};
 use crate::connect::{ConnectArgs, RevisionArgs, block_on, escaped};
 use crate::date;
 use crate::outcome::{Exit, Failure};
@@ -14,13 +17,15 @@ use crate::output::{Escaping, Format, Output, OutputArgs};
 use crate::tree::{Tree, explain};
 
 mod format;
+mod visibility;
 mod watch;
 
 const LONG_ABOUT: &str = "\
 Browse and watch the znode tree that ZooKeeper's clients use.
 
 These commands connect to the native port, and never change the tree. With authentication, they \
-require the `backup` permission, and the ACLs of the znodes do not apply.";
+require the `backup` permission, and show every znode. Without it, they show only the znodes that \
+`world:anyone` may read.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -30,7 +35,7 @@ Examples:
   holdfast znode stat /controller             show its metadata and its ACL
   holdfast znode watch --recursive /brokers   watch a subtree for changes
 
-Exit codes: 3 if the znode does not exist.";
+Exit codes: 1 if an ACL hides the znode or a part of the listing; 3 if the znode does not exist.";
 
 /// Browse and watch the znode tree of the ZooKeeper API
 #[derive(Debug, clap::Args)]
@@ -86,25 +91,42 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 }
 
 async fn list(ListArgs { recursive, read }: &ListArgs) -> Result<(), Failure> {
-    let (tree, _) = read.find().await?;
+    let (tree, _, mut visibility) = read.find().await?;
     let mut nodes =
         if *recursive { tree.descendants(&read.path) } else { tree.children(&read.path) };
     let mut output = Output::stdout();
+    // The znodes whose children are hidden. A parent precedes its children.
+    let mut hidden = BTreeSet::<Bytes>::new();
     while let Some((path, node)) = nodes.next().await? {
+        let parent = &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)];
+        let is_listed = !hidden.contains(parent);
+        let is_readable =
+            is_listed && visibility.permits(tree.revision(), &node, Permissions::READ).await?;
+        if *recursive && !is_readable && node.stat().num_children > 0 {
+            hidden.insert(path.clone());
+        }
+        if !is_listed {
+            continue;
+        }
         let is_open = match read.output.format {
             // A valid path has no control characters.
             Format::Plain => output.line(&String::from_utf8_lossy(&path))?,
-            Format::Json => output.json(&node_json(&path, &node).into())?,
+            Format::Json if is_readable => output.json(&node_json(&path, &node).into())?,
+            Format::Json => {
+                let mut object = Map::from_iter([("is_protected".to_owned(), true.into())]);
+                insert_bytes(&mut object, "path", &path);
+                output.json(&object.into())?
+            }
         };
         if !is_open {
-            break;
+            return Ok(());
         }
     }
-    Ok(())
+    hidden.first().map_or(Ok(()), |path| Err(protected(path)))
 }
 
 async fn get(args: &ReadArgs) -> Result<(), Failure> {
-    let (tree, node) = args.find().await?;
+    let (tree, node, _) = args.find().await?;
     let (data, mut output) = (tree.data(&args.path, &node).await?, Output::stdout());
     match args.output.format {
         Format::Plain => {
@@ -124,8 +146,11 @@ async fn get(args: &ReadArgs) -> Result<(), Failure> {
 }
 
 async fn stat(args: &ReadArgs) -> Result<(), Failure> {
-    let (tree, node) = args.find().await?;
-    let acl = znode::decode_acl(&tree.acl(node.record.acl).await?);
+    let (tree, node, mut visibility) = args.find().await?;
+    let mut acl = znode::decode_acl(&tree.acl(node.record.acl).await?);
+    if !visibility.permits(tree.revision(), &node, Permissions::ADMIN).await? {
+        acl.iter_mut().for_each(AclEntry::mask);
+    }
     let acl: Vec<String> = acl.iter().map(ToString::to_string).collect();
     let mut output = Output::stdout();
     match args.output.format {
@@ -140,8 +165,9 @@ async fn stat(args: &ReadArgs) -> Result<(), Failure> {
 }
 
 impl ReadArgs {
-    /// Opens the tree, and reads the metadata of the named znode.
-    async fn find(&self) -> Result<(Tree, Node), Failure> {
+    /// Opens the tree, and reads the metadata of the named znode. Fails if its ACL hides it, either
+    /// now or at the revision of the read.
+    async fn find(&self) -> Result<(Tree, Node, Visibility), Failure> {
         let client = self.connect.cluster()?.client;
         let Some(tree) = Tree::open(&client, self.revision.revision()).await? else {
             return Err(Failure::new(Exit::NotFound, "the cluster has no znode tree")
@@ -149,7 +175,12 @@ impl ReadArgs {
         };
         let missing = || format!("znode `{}` does not exist", escaped(&self.path));
         let node = tree.node(&self.path).await?;
-        Ok((tree, node.ok_or_else(|| Failure::new(Exit::NotFound, missing()))?))
+        let node = node.ok_or_else(|| Failure::new(Exit::NotFound, missing()))?;
+        let mut visibility = Visibility::of(&client).await?;
+        for revision in [0, tree.revision()] {
+            visibility.check(revision, &self.path).await?;
+        }
+        Ok((tree, node, visibility))
     }
 }
 

@@ -192,6 +192,37 @@ fn import_names_a_znode_that_stops_fitting_while_it_follows() {
     import.stop(Signal::USR1).expect(0, &["`/app`: its ACL does not permit reading"]);
 }
 
+/// Regression: without a login, `holdfast znode` showed every znode, whatever its ACL.
+#[test]
+fn acls_hide_znodes_until_a_user_logs_in() {
+    let (node, address) = start(&[]);
+    let mut session = Session::open(&address, 0);
+    for path in ["/a", "/a/secret", "/a/secret/dir", "/a/secret/dir/leaf", "/a/shared"] {
+        session.create(path, Some(b"4111"), PERSISTENT);
+    }
+    let before = node.put("key", "value").to_string();
+    session.set_acl("/a/secret", &digest_acl(Permissions::WRITE));
+    session.set_data("/a/secret", b"4112");
+    session.set_acl("/a/shared", &digest_acl(Permissions::READ));
+    for command in ["get", "stat", "ls", "watch"] {
+        for revision in [&[][..], &["--revision", &before]] {
+            let arguments = [&["znode", command, "/a/secret"], revision].concat();
+            assert_eq!(node.run(&arguments).expect(1, &["ACL of znode `/a/secret`"]).text(), "");
+        }
+    }
+    let listing = node.run(&["znode", "ls", "-R", "/a"]).expect(1, &["`/a/secret`"]);
+    assert_eq!(listing.text(), "/a/secret\n/a/shared\n");
+    let children = node.text(&["znode", "ls", "/a", "-o", "json"]);
+    let first: serde_json::Value = serde_json::from_str(children.lines().next().unwrap()).unwrap();
+    assert_eq!(first, json!({ "path": "/a/secret", "is_protected": true }));
+    assert_eq!(stat(&node, "/a/shared")["acl"][1], "digest:ada:x:cdrwa");
+    let change = node.text(&["znode", "watch", "-R", "/a", "--revision", &before, "--limit", "1"]);
+    assert!(change.ends_with("\tacl\t/a/shared\n"), "{change}");
+
+    node.add_root();
+    assert_eq!(node.run_as("root", &["znode", "get", "/a/secret"]).text(), "4112\n");
+}
+
 #[test]
 fn reading_the_tree_needs_the_backup_permission() {
     let (node, address) = start(&[]);

@@ -111,6 +111,13 @@ impl AclEntry {
         AclEntry { permissions, scheme: Scheme::World, id: ANYONE.to_owned() }
     }
 
+    /// Replaces the password hash of a `digest` entry with `x`.
+    pub fn mask(&mut self) {
+        if self.scheme == Scheme::Digest {
+            self.id = format!("{}:x", self.id.split(':').next().unwrap_or_default());
+        }
+    }
+
     /// Appends the encoded entry. Returns `None` if its ID is not valid in its scheme.
     fn encode(&self, out: &mut Vec<u8>) -> Option<()> {
         let is_valid = match self.scheme {
@@ -157,6 +164,12 @@ pub fn decode_acl(acl: &[u8]) -> Vec<AclEntry> {
         AclEntry { permissions, scheme, id }
     };
     entries(acl).map(decode).collect()
+}
+
+/// Returns whether an encoded ACL grants one of the `wanted` permissions to a client without any
+/// identity.
+pub fn permits_anyone(acl: &[u8], wanted: Permissions) -> bool {
+    acl.is_empty() || entries(acl).any(|entry| entry.permits(&[], wanted))
 }
 
 impl Identities {

@@ -31,7 +31,7 @@ mod watch;
 mod write;
 
 pub use acl::is_well_formed as is_well_formed_acl;
-pub use acl::{AclEntry, Identities, Permissions, Scheme, decode_acl, encode_acl};
+pub use acl::{AclEntry, Identities, Permissions, Scheme, decode_acl, encode_acl, permits_anyone};
 pub use change::{EventKind, NodeChange};
 pub use command::{Command, Operation, Operations, StoredData, Ticket, Write, Writer};
 pub use dry_run::{DryRun, dry_run};

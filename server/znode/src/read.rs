@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::acl::{AclEntry, Permissions, Scheme, decode_acl};
+use crate::acl::{AclEntry, Permissions, decode_acl};
 use crate::change::EventKind;
 use crate::error::Error;
 use crate::record::{DataForm, Node, Stat};
@@ -392,9 +392,7 @@ impl<'a, T: ReadTree> Reader<'a, T> {
         self.charge(encoded.len())?;
         let mut acl = decode_acl(&encoded);
         if self.open(path, Permissions::ADMIN).is_err() {
-            for entry in acl.iter_mut().filter(|entry| entry.scheme == Scheme::Digest) {
-                entry.id = format!("{}:x", entry.id.split(':').next().unwrap_or_default());
-            }
+            acl.iter_mut().for_each(AclEntry::mask);
         }
         Ok(Found::Acl(acl, node.stat()))
     }

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{Condition, ErrorCode, KeyRange, Lifetime, Operation, Property, Relation};
+use client::{Client, Condition, ErrorCode, KeyRange, Lifetime, Operation, Property, Relation};
 use serde_json::{Value, json};
 use state::{ADMIN_ROLE, Record};
 use support::password::PasswordHash;
@@ -293,6 +293,11 @@ fn auth_switch_operations(
 fn note(text: &str) {
     // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr().lock(), "note: {text}").ok();
+}
+
+/// Returns whether the cluster enforces permissions. Requires the `backup` permission if it does.
+pub(crate) async fn is_authentication_enabled(client: &Client) -> Result<bool, Failure> {
+    Ok(!Records::read(client).await?.is_auth_disabled())
 }
 
 /// Prints a note if `role` does not exist. Granting a role before creating it is allowed, but the

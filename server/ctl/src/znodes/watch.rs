@@ -5,9 +5,10 @@ use client::{Event, KeyRange};
 use protocol::Watch;
 use serde_json::Map;
 use support::json::insert_bytes;
-use znode::{EventKind, NodeChange, keys};
+use znode::{EventKind, NodeChange, Permissions, keys};
 
 use super::format::{node_json, path_arg};
+use super::visibility::{Visibility, protected};
 use crate::connect::{ConnectArgs, revision_arg};
 use crate::events::RetryingWatch;
 use crate::outcome::Failure;
@@ -36,11 +37,13 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args) -> Result<(), Failure> {
     let client = args.connect.cluster()?.client;
+    let mut visibility = Visibility::of(&client).await?;
+    visibility.check(0, &args.path).await?;
     let after = args.revision.map(|revision| (revision - 1).into());
     let watch = Watch { after, previous: true, ..Watch::new(args.range()) };
     let mut watcher = RetryingWatch::watch(&client, watch).await?;
     tokio::select! {
-        done = args.write_all(&mut watcher) => done,
+        done = args.write_all(&mut watcher, &mut visibility) => done,
         () = reader_gone() => Ok(()),
     }
 }
@@ -57,13 +60,28 @@ impl Args {
         }
     }
 
-    async fn write_all(&self, watcher: &mut RetryingWatch) -> Result<(), Failure> {
+    async fn write_all(
+        &self,
+        watcher: &mut RetryingWatch,
+        visibility: &mut Visibility,
+    ) -> Result<(), Failure> {
         let (own, below) = (keys::node(&self.path), range_of(keys::descendants(&self.path)));
         let is_watched = |event: &&Event| *event.key == *own || below.contains(&event.key);
         let (mut output, mut left) = (Output::stdout(), self.limit.unwrap_or(u64::MAX));
         loop {
             for event in watcher.next().await?.iter().filter(is_watched) {
                 let Some((verb, change)) = self.interpret(event) else { continue };
+                let after = change.after.map(|node| (event.revision, node));
+                let known = after.or(change.before.map(|node| (event.revision - 1, node)));
+                if let Some((revision, node)) = known
+                    && !visibility.permits(revision, &node, Permissions::READ).await?
+                {
+                    // A recursive watch in ZooKeeper skips such a descendant too.
+                    if *event.key == *own {
+                        return Err(protected(&self.path));
+                    }
+                    continue;
+                }
                 left -= 1;
                 if !self.write(&mut output, event.revision, verb, &change)? || left == 0 {
                     return Ok(());

@@ -195,12 +195,17 @@ impl Admin {
     }
 }
 
-async fn keys(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
-    // The keys of the znode tree contain the password hashes of ACLs.
-    if range.start.starts_with(znode::keys::PREFIX) {
+/// Refuses the keys of the znode tree, which hold password hashes and data that ACLs protect.
+fn check_outside_tree(key: &[u8]) -> Result<(), Error> {
+    if key.starts_with(znode::keys::PREFIX) {
         let message = "this prefix stores the znode tree; use the Znodes page";
         return Err(Error::not_done(ErrorCode::BadRequest, message));
     }
+    Ok(())
+}
+
+async fn keys(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
+    check_outside_tree(&range.start)?;
     let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
     let scan = Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
     let response = handle.call(Request::Scan(scan)).await?;
@@ -213,6 +218,7 @@ async fn keys(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
 }
 
 async fn key(handle: &mut Handle, key: Bytes) -> Result<Value, Error> {
+    check_outside_tree(&key)?;
     let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
     let Response::Get { item, .. } = handle.call(get).await? else {
         return Err(unexpected_response());

@@ -96,9 +96,9 @@ impl Upkeep {
         let must_warn = !has_warned && has_restrictive_acl(&state);
         if must_warn {
             tracing::warn!(
-                "znodes have restrictive ACLs, but authentication is disabled: clients of the \
-                 native and admin ports can read every znode, whatever its ACL; enable \
-                 authentication, or restrict access to those ports"
+                "znodes have restrictive ACLs, but authentication is disabled: every client of \
+                 the native port can take a backup with all znodes; enable authentication, or \
+                 restrict access to that port"
             );
         }
         has_warned || must_warn

@@ -53,25 +53,36 @@ fn znodes_are_not_counted_as_keys_and_their_watches_are_listed() {
     );
 }
 
-/// Regression test: the console showed the password hashes of ACLs, and did not warn that it
-/// ignores ACLs.
+/// Regression test: the console showed the password hashes of ACLs, and showed protected znodes to
+/// a client without a login.
 #[test]
-fn hashes_are_masked_and_acls_without_authentication_cause_a_warning() {
+fn acls_apply_without_a_login_and_their_hashes_are_masked() {
     let (node, zookeeper, admin) = start(Port::Zookeeper);
     let mut session = Session::open(&zookeeper, 0);
-    session.create("/secret", Some(b"one"), 0);
+    for path in ["/secret", "/secret/child", "/shared"] {
+        session.create(path, Some(b"one"), 0);
+    }
+    let id = "ada:aGFzaA==".to_owned();
+    let owner = AclEntry { permissions: Permissions::ALL, scheme: Scheme::Digest, id };
+    session.set_acl("/secret", &[owner.clone(), AclEntry::anyone(Permissions::WRITE)]);
+    session.set_acl("/shared", &[owner, AclEntry::anyone(Permissions::READ)]);
     let page =
         |path: &str, login: &str| get_console(&admin, &format!("znodes?path={path}"), login).1;
-    let before = page("/", "");
-    let id = "ada:aGFzaA==".to_owned();
-    session.set_acl(
-        "/secret",
-        &[AclEntry { permissions: Permissions::ALL, scheme: Scheme::Digest, id }],
-    );
-    assert_eq!(page("/secret", "")["znode"]["acl"], json!(["digest:ada:x:cdrwa"]));
-    assert_eq!([&before["are_acls_bypassed"], &page("/", "")["are_acls_bypassed"]], [false, true]);
-    assert_eq!(get_console(&admin, &format!("keys?prefix={}z", "%ff".repeat(33)), "").0, 400);
+    let protected = json!({ "path": "/secret", "is_protected": true });
+    assert_eq!(page("/secret", ""), json!({ "znode": protected, "children": [], "more": false }));
+    assert_eq!(page("/", "")["children"][0], protected);
+    let shared = &page("/shared", "")["znode"];
+    assert_eq!([&shared["data"], &shared["acl"][0]], ["one", "digest:ada:x:cdrwa"]);
+    let data_key: Vec<_> =
+        znode::keys::data(b"/secret").iter().map(|it| format!("%{it:02x}")).collect();
+    for query in ["keys?prefix", "key?key"] {
+        assert_eq!(get_console(&admin, &format!("{query}={}", data_key.concat()), "").0, 400);
+    }
 
     node.add_root();
-    assert_eq!(page("/", &format!("root:{PASSWORD}"))["are_acls_bypassed"], false);
+    let secret = page("/secret", &format!("root:{PASSWORD}"));
+    assert_eq!(
+        [&secret["znode"]["data"], &secret["children"][0]["path"]],
+        ["one", "/secret/child"]
+    );
 }

@@ -361,13 +361,13 @@ function open_znode(path) {
 function show_znode(znode) {
   $('#znode-data').hidden = !znode?.data_length
   if (!znode) return znode_path === '/' ? 'No ZooKeeper client has used this cluster.' : 'The znode has been deleted.'
+  if (znode.is_protected) return 'An ACL protects this znode. To see it, enable authentication and log in with the backup permission.'
   const owner = znode.ephemeral_owner ? ` (session ${znode.ephemeral_owner})` : ''
   const size = show_value($('#znode-data'), znode, 'data', znode.data_length)
   return `${znode.mode}${owner}, version ${znode.version}, ${size}, ACL ${znode.acl.join(', ')}`
 }
 
-const znodes = new List('#znodes', '/console/znodes', 'children', (it) => escaped(it, 'path'), (rows, { znode, are_acls_bypassed }) => {
-  $('#acl-warning').hidden = !are_acls_bypassed
+const znodes = new List('#znodes', '/console/znodes', 'children', (it) => escaped(it, 'path'), (rows, { znode }) => {
   // Redraw only after a change, so that a refresh keeps the user's text selection.
   const drawn = JSON.stringify([znode_path, znode, rows])
   if (drawn === znode_drawn) return
@@ -378,9 +378,9 @@ const znodes = new List('#znodes', '/console/znodes', 'children', (it) => escape
   $('#znode-note').textContent = show_znode(znode)
   const row = (child) => [
     znode_link(child.path.slice(child.path.lastIndexOf('/') + 1), child.path),
-    child.mode, child.num_children, child.data_length, child.version, child.mtime ? when(child.mtime) : '',
+    child.is_protected ? 'protected' : child.mode, child.num_children, child.data_length, child.version, child.mtime ? when(child.mtime) : '',
   ]
-  table('#znode-rows', ['Child', 'Mode', 'Children', 'Bytes', 'Version', 'Modified'], rows.map(row), znode ? 'No children.' : '')
+  table('#znode-rows', ['Child', 'Mode', 'Children', 'Bytes', 'Version', 'Modified'], rows.map(row), znode && !znode.is_protected ? 'No children.' : '')
 })
 
 const claimant = (claim) => {

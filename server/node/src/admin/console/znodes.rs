@@ -1,4 +1,7 @@
 //! The console's view of the znode tree: one znode with one page of its children.
+//!
+//! With authentication, the client has the `backup` permission and sees every znode. Without it, the
+//! client sees what a ZooKeeper client without an identity sees.
 
 use bytes::Bytes;
 use protocol::{Consistency, Error, ErrorCode, KeyRange, RangeItem, Request, Response, Scan};
@@ -6,7 +9,7 @@ use serde_json::{Map, Value, json};
 use service::Handle;
 use support::json::insert_bytes;
 use znode::keys::{self, Key};
-use znode::{AclEntry, DataForm, Entry, Node, Scheme};
+use znode::{AclEntry, DataForm, Entry, Node, Permissions};
 
 use super::{ROWS_MAX, truncated, unexpected_response};
 
@@ -28,15 +31,18 @@ pub(super) async fn page(
         return Err(Error::not_done(ErrorCode::BadRequest, message));
     }
     let mut reader = Reader { handle, revision: 0 };
-    let Some((node, mut znode)) = reader.get(keys::node(path)).await?.as_ref().and_then(describe)
-    else {
+    let Some(record) = reader.get(keys::node(path)).await? else {
         return Ok(json!({ "znode": null, "children": [], "more": false }));
+    };
+    let (node, mut znode) = reader.describe(&record).await?;
+    let Some(node) = node else {
+        return Ok(json!({ "znode": znode, "children": [], "more": false }));
     };
     let data = reader.data(path, &node).await?;
     let shown = truncated(&data);
     insert_bytes(&mut znode, "data", &shown);
     znode.insert("is_whole".to_owned(), (shown.len() == data.len()).into());
-    znode.insert("acl".to_owned(), reader.acl(node.record.acl).await?.into());
+    znode.insert("acl".to_owned(), reader.masked_acl(node.record.acl).await?.into());
 
     let (mut start, end) = keys::children(path);
     if let Some(mut after) = after.map(keys::node) {
@@ -44,16 +50,11 @@ pub(super) async fn page(
         start = after.clamp(start, end.clone());
     }
     let (items, more) = reader.scan(KeyRange::between(start.into_vec(), end.into_vec())).await?;
-    let children: Vec<_> = items.iter().filter_map(describe).map(|(_, child)| child).collect();
-    let is_open = !reader.handle.is_authentication_enabled();
-    let are_acls_bypassed = is_open && reader.has_restrictive_acl().await?;
-    Ok(json!({
-        "znode": znode,
-        "children": children,
-        "more": more,
-        "revision": reader.revision,
-        "are_acls_bypassed": are_acls_bypassed,
-    }))
+    let mut children = Vec::new();
+    for item in &items {
+        children.push(reader.describe(item).await?.1);
+    }
+    Ok(json!({ "znode": znode, "children": children, "more": more, "revision": reader.revision }))
 }
 
 impl Reader<'_> {
@@ -66,23 +67,41 @@ impl Reader<'_> {
         self.get(keys::staged_data(&stored)).await.map(value)
     }
 
-    /// Returns the first [`ROWS_MAX`] entries of an ACL, without password hashes.
-    async fn acl(&mut self, id: u32) -> Result<Vec<String>, Error> {
+    /// Returns the encoding of the first [`ROWS_MAX`] entries of an ACL, and whether more follow.
+    async fn acl(&mut self, id: u32) -> Result<(Vec<u8>, bool), Error> {
         let (start, end) = keys::acl_entries(id);
         let (items, more) = self.scan(KeyRange::between(start.into_vec(), end.into_vec())).await?;
         let encoded: Vec<_> = items.iter().map(|item| keys::acl_entry_of(&item.key)).collect();
-        let entries = znode::decode_acl(&encoded.concat());
-        Ok(entries.into_iter().map(masked).chain(more.then(|| "…".to_owned())).collect())
+        Ok((encoded.concat(), more))
     }
 
-    /// Whether an ACL in the tree names an identity. ACLs that name only `world` have few distinct
-    /// forms, so one page of entries decides.
-    async fn has_restrictive_acl(&mut self) -> Result<bool, Error> {
-        let (start, end) = keys::all_acls();
-        let (items, more) = self.scan(KeyRange::between(start.into_vec(), end.into_vec())).await?;
-        let mut entries =
-            items.iter().flat_map(|it| znode::decode_acl(keys::acl_entry_of(&it.key)));
-        Ok(more || entries.any(|entry| entry.scheme != Scheme::World))
+    /// Formats the first entries of an ACL, without password hashes.
+    async fn masked_acl(&mut self, id: u32) -> Result<Vec<String>, Error> {
+        let (acl, more) = self.acl(id).await?;
+        let mut entries = znode::decode_acl(&acl);
+        entries.iter_mut().for_each(AclEntry::mask);
+        Ok(entries.iter().map(ToString::to_string).chain(more.then(|| "…".to_owned())).collect())
+    }
+
+    /// Decodes a record key, and describes its znode. Returns the znode's metadata only if the
+    /// client may read it.
+    async fn describe(
+        &mut self,
+        RangeItem { key, item }: &RangeItem,
+    ) -> Result<(Option<Node>, Map<String, Value>), Error> {
+        let node = Entry { value: &item.value, expiry: item.end() }.to_node();
+        let (node, path) = node.zip(keys::path_of(key)).ok_or_else(unexpected_response)?;
+        let mut object = Map::new();
+        insert_bytes(&mut object, "path", &path);
+        if !self.handle.is_authentication_enabled()
+            && !znode::permits_anyone(&self.acl(node.record.acl).await?.0, Permissions::READ)
+        {
+            object.insert("is_protected".to_owned(), true.into());
+            return Ok((None, object));
+        }
+        object.insert("mode".to_owned(), node.record.mode.name().into());
+        object.extend(node.stat().fields().map(|(name, value)| (name.to_owned(), value.into())));
+        Ok((Some(node), object))
     }
 
     async fn get(&mut self, key: Key) -> Result<Option<RangeItem>, Error> {
@@ -102,22 +121,4 @@ impl Reader<'_> {
         self.revision = revision;
         Ok((items, more))
     }
-}
-
-/// Formats an ACL entry, and replaces a password hash with `x`, as `getACL` does.
-fn masked(mut entry: AclEntry) -> String {
-    if entry.scheme == Scheme::Digest {
-        entry.id = format!("{}:x", entry.id.split(':').next().unwrap_or_default());
-    }
-    entry.to_string()
-}
-
-/// Decodes a record key, and describes its znode.
-fn describe(RangeItem { key, item }: &RangeItem) -> Option<(Node, Map<String, Value>)> {
-    let node = Entry { value: &item.value, expiry: item.end() }.to_node()?;
-    let mut object = Map::new();
-    insert_bytes(&mut object, "path", &keys::path_of(key)?);
-    object.insert("mode".to_owned(), node.record.mode.name().into());
-    object.extend(node.stat().fields().map(|(name, value)| (name.to_owned(), value.into())));
-    Some((node, object))
 }
