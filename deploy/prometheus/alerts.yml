@@ -179,13 +179,13 @@ groups:
           description: "`holdfast tail --readers` lists their positions. Resynchronize each reader, or remove an abandoned one with `holdfast tail --forget NAME`."
 
       - alert: HoldfastConsumerOvertaken
-        expr: max without (instance, pod) (holdfast_log_overtaken_consumers) > 0
+        expr: max without (instance, pod) (holdfast_overtaken_consumers) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "The log {{ $labels.log }} has discarded messages that {{ $value }} consumers had not read"
-          description: "`holdfast log list` shows each consumer's position. Let the consumer skip the missed messages, or remove an abandoned one with `holdfast log forget`, and consider a longer retention."
+          summary: "Logs have discarded messages that {{ $value }} consumers had not read"
+          description: "`holdfast log list` shows which consumers have missed messages. Let the consumer skip the missed messages, or remove an abandoned one with `holdfast log forget`, and consider a longer retention."
 
       - alert: HoldfastQuotaNearlyFull
         expr: max without (instance, pod) (holdfast_quota_keys / holdfast_quota_keys_max > 0.9 or holdfast_quota_bytes / holdfast_quota_bytes_max > 0.9)

@@ -311,19 +311,19 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
 
+  # Regression: the alert read the series of each log, which a node omits beyond its limit.
   - name: all nodes report one overtaken consumer
     interval: 1m
     input_series:
-      - {series: 'holdfast_log_overtaken_consumers{job="holdfast",instance="a",log="orders"}', values: 0 0 1x5}
-      - {series: 'holdfast_log_overtaken_consumers{job="holdfast",instance="b",log="orders"}', values: 0 0 1x5}
-      - {series: 'holdfast_log_overtaken_consumers{job="holdfast",instance="a",log="events"}', values: 0x7}
+      - {series: 'holdfast_overtaken_consumers{job="holdfast",instance="a"}', values: 0 0 1x5}
+      - {series: 'holdfast_overtaken_consumers{job="holdfast",instance="b"}', values: 0 0 1x5}
     promql_expr_test:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastConsumerOvertaken",alertstate="firing"})
         eval_time: 2m
         exp_samples: []
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastConsumerOvertaken",alertstate="firing"})
         eval_time: 3m
-        exp_samples: [{labels: '{job="holdfast",log="orders",severity="warning"}', value: 1}]
+        exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
 
   # Each condition that refuses writes sets this metric; the tests of `status` check that on real nodes.
   - name: writes are refused for a minute

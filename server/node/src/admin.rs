@@ -81,6 +81,8 @@ pub struct Admin {
     names: Vec<String>,
     /// Whether the node has an etcd port, and so also serves etcd's metrics and probes here.
     serves_etcd: bool,
+    /// Whether the client port has TLS, and so admits no anonymous client.
+    has_client_tls: bool,
     history: Mutex<History>,
     /// One permit for each console request that may wait for authentication.
     logins: Semaphore,
@@ -99,8 +101,20 @@ impl Admin {
         let names = addresses.map(|address| host_of(address).to_owned()).collect();
         let (id, address) = (config.id, config.advertise.clone());
         let serves_etcd = config.etcd.listen.is_some();
+        let has_client_tls = config.tls.is_some();
         let (history, logins) = (Mutex::default(), Semaphore::new(console::LOGINS_MAX));
-        Admin { phase, clock, node, id, address, names, serves_etcd, history, logins }
+        Admin {
+            phase,
+            clock,
+            node,
+            id,
+            address,
+            names,
+            serves_etcd,
+            has_client_tls,
+            history,
+            logins,
+        }
     }
 }
 

@@ -69,7 +69,8 @@ pub use self::limits::{
     admission, budget, connection_slots, counters, inline_slots, pacing, transport,
 };
 pub use self::queue::ClientQueue;
+pub use self::service::log_survey::{LogSummary, LogSurvey};
 pub use self::service::retry::{RETRY_INTERVAL, Retry};
 pub use self::service::znodes::{ZnodeStats, Znodes};
-pub use self::service::{LogSummary, NodeView, ReplicaView, Service, ServiceOptions};
+pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::watch::MatchPass;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use engine::Reader;
 use engine::disk::Disk;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use protocol::{Error, ErrorCode, LeaderHint, Limits, LogStatus, Members, Response};
+use protocol::{Error, ErrorCode, LeaderHint, Limits, Members, Response};
 use raft::Micros;
 use replica::bootstrap::MembershipGate;
 use replica::membership::ClusterId;
@@ -32,18 +32,10 @@ use crate::limits::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
 
 mod availability;
+pub(crate) mod log_survey;
 pub(crate) mod retry;
 pub(crate) mod staleness;
 pub(crate) mod znodes;
-
-/// What the metrics report about one log.
-#[derive(Debug)]
-pub struct LogSummary {
-    /// The log's extent, retention and consumers.
-    pub status: LogStatus,
-    /// The number of consumers whose unread messages retention or a trim has discarded.
-    pub overtaken_consumers: u64,
-}
 
 /// The parts of a replica that client connections read from other threads.
 pub struct ReplicaView {
@@ -252,37 +244,6 @@ impl Service {
     /// The size of the current keys and values of all APIs, in bytes.
     pub fn data_bytes(&self) -> u64 {
         self.replica.read_state().current_bytes()
-    }
-
-    /// Returns the first logs of this node's state, until they and their consumers number `count_max`,
-    /// and whether access control is enforced.
-    pub async fn logs(&self, count_max: usize) -> (Vec<LogSummary>, bool) {
-        /// About how many logs and consumers are read under one state lock.
-        const STEP_COUNT: usize = 256;
-        let (mut logs, mut count) = (Vec::<LogSummary>::new(), 0);
-        loop {
-            let (step_end, is_enforced) = {
-                let state = self.replica.read_state();
-                let after = |log: &LogSummary| [&log.status.name[..], &[0]].concat();
-                let start = logs.last().map(after).unwrap_or_default();
-                let (step_end, mut views) =
-                    (count_max.min(count + STEP_COUNT), state.logs(&start, None));
-                while count < step_end
-                    && let Some(view) = views.next()
-                {
-                    let status = view.status();
-                    let consumers = status.consumers.iter();
-                    let overtaken = consumers.filter(|it| view.has_overtaken(it.position)).count();
-                    count += 1 + status.consumers.len();
-                    logs.push(LogSummary { status, overtaken_consumers: overtaken as u64 });
-                }
-                (step_end, state.access_control().is_enforced())
-            };
-            if count < step_end || count >= count_max {
-                return (logs, is_enforced);
-            }
-            yield_now().await;
-        }
     }
 
     /// Returns a receiver that is notified when this node learns of another leader, or loses its

@@ -12,6 +12,7 @@ use crate::support::{Certificates, Node, PASSWORD, holdfast, layout, run, run_wi
 
 mod compatibility;
 mod foreign_data;
+mod log_metrics;
 mod monitors;
 mod overview;
 mod readiness;

@@ -73,8 +73,11 @@ impl Admin {
         let service = self.phase.read().service().ok();
         let tree = service.as_ref().map(|service| Znodes::of(service).stats());
         let logs = match service {
-            Some(service) => service.logs(LOG_SERIES_MAX).await,
-            None => (Vec::new(), true),
+            Some(service) => {
+                let logs = service.survey_logs(LOG_SERIES_MAX).await;
+                (Some(logs), self.has_client_tls || service.requires_login())
+            }
+            None => (None, true),
         };
         Snapshot::take(self.node.clone(), report, tree, logs, is_ready)
     }

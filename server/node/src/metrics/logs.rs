@@ -1,6 +1,6 @@
 //! The metrics of logs and their consumers.
 
-use service::LogSummary;
+use service::{LogSummary, LogSurvey};
 
 use super::metric::{Kind, Metric, Sample};
 use super::snapshot::Snapshot;
@@ -10,8 +10,11 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         name: "holdfast_log_bytes",
         kind: Kind::Gauge,
         labels: &["log"],
-        help: "Size of each log. With authentication, a label is the ID in `holdfast log list -o json`, and not the name",
-        read: |snapshot| per_log(snapshot, |log| log.status.bytes),
+        help: "Size of each log. With TLS or authentication, a label is the ID in `holdfast log list -o json`, and not the name",
+        read: |snapshot| {
+            let logs = snapshot.logs.iter().flat_map(|it| it.consumed.iter().chain(&it.unconsumed));
+            per_log(snapshot, logs, |log| log.status.bytes)
+        },
     },
     Metric {
         name: "holdfast_log_consumer_lag_messages",
@@ -19,7 +22,7 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         labels: &["log", "consumer"],
         help: "Retained messages that each named consumer has not committed",
         read: |snapshot| {
-            let logs = snapshot.logs.iter().map(|log| &log.status);
+            let logs = consumed_logs(snapshot).map(|log| &log.status);
             let consumers = logs.flat_map(|log| log.consumers.iter().map(move |it| (log, it)));
             let samples = consumers.map(|(log, consumer)| {
                 Sample::labelled(
@@ -35,18 +38,45 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &["log"],
         help: "Named consumers of each log whose unread messages retention or a trim has discarded",
-        read: |snapshot| per_log(snapshot, |log| log.overtaken_consumers),
+        read: |snapshot| per_log(snapshot, consumed_logs(snapshot), |log| log.overtaken_consumers),
+    },
+    Metric {
+        name: "holdfast_overtaken_consumers",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Named consumers of all logs, including omitted ones, whose unread messages were discarded",
+        read: |snapshot| snapshot.logs.iter().map(|it| it.overtaken_consumers.into()).collect(),
+    },
+    Metric {
+        name: "holdfast_omitted_logs",
+        kind: Kind::Gauge,
+        labels: &["has_consumers"],
+        help: "Logs that have no series of their own, because the metrics cover at most 10,000 logs and consumers",
+        read: |snapshot| {
+            let counts =
+                |it: &LogSurvey| [(true, it.omitted_consumed), (false, it.omitted_unconsumed)];
+            let counts = snapshot.logs.iter().flat_map(counts);
+            counts.map(|(has_consumers, count)| Sample::labelled([&has_consumers], count)).collect()
+        },
     },
 ];
 
-fn per_log(snapshot: &Snapshot, value: fn(&LogSummary) -> u64) -> Vec<Sample> {
-    let sample =
-        |log: &LogSummary| Sample::labelled([&label(snapshot, &log.status.name)], value(log));
-    snapshot.logs.iter().map(sample).collect()
+fn consumed_logs(snapshot: &Snapshot) -> impl Iterator<Item = &LogSummary> {
+    snapshot.logs.iter().flat_map(|survey| &survey.consumed)
 }
 
-/// Metrics need no login, so they show names only if every client may read them. A name that would
-/// need escaping is replaced too.
+fn per_log<'a>(
+    snapshot: &Snapshot,
+    logs: impl Iterator<Item = &'a LogSummary>,
+    value: fn(&LogSummary) -> u64,
+) -> Vec<Sample> {
+    let sample =
+        |log: &LogSummary| Sample::labelled([&label(snapshot, &log.status.name)], value(log));
+    logs.map(sample).collect()
+}
+
+/// Metrics need no login, so they show names only if an anonymous client may read them. A name
+/// that would need escaping is replaced too.
 fn label(snapshot: &Snapshot, name: &[u8]) -> String {
     if snapshot.hides_names || name.iter().any(|byte| matches!(byte, b'"' | b'\\')) {
         return state::log_name_id(name);

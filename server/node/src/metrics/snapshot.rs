@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use replica::Report;
 use rustix::fs::statvfs;
-use service::ZnodeStats;
 use service::budget::Budget;
 use service::counters::ClientCounters;
+use service::{LogSurvey, ZnodeStats};
 use support::certificates::EarliestExpiry;
 use support::process::Process;
 use tls::{RevocationStatus, Revocations};
@@ -51,8 +51,8 @@ pub(crate) struct Snapshot {
     pub(crate) report: Option<Box<Report>>,
     /// The size of the znode tree. `None` while the node does not serve clients.
     pub(crate) tree: Option<ZnodeStats>,
-    /// The first logs by name.
-    pub(crate) logs: Vec<service::LogSummary>,
+    /// The logs. `None` while the node does not serve clients.
+    pub(crate) logs: Option<LogSurvey>,
     /// Whether the names of logs and consumers must not be shown.
     pub(crate) hides_names: bool,
     /// Whether the node passes its readiness checks.
@@ -68,7 +68,7 @@ impl Snapshot {
         node: Node,
         report: Option<Box<Report>>,
         tree: Option<ZnodeStats>,
-        (logs, hides_names): (Vec<service::LogSummary>, bool),
+        (logs, hides_names): (Option<LogSurvey>, bool),
         is_ready: bool,
     ) -> Snapshot {
         let used_bytes = report.as_ref().map_or(0, |report| report.used_bytes);

@@ -1,0 +1,97 @@
+//! Surveys one node's logs for the metrics, which have room for a limited number of them.
+
+use protocol::LogStatus;
+use state::LogView;
+use tokio::task::yield_now;
+
+use super::Service;
+
+/// About how many logs and consumers are read under one state lock.
+const STEP_COUNT: usize = 256;
+
+/// A selection of the logs, and totals over all of them.
+#[derive(Debug, Default)]
+pub struct LogSurvey {
+    /// The selected logs with consumers, in the order of their names.
+    pub consumed: Vec<LogSummary>,
+    /// The selected logs without consumers. They get the room that the others leave.
+    pub unconsumed: Vec<LogSummary>,
+    /// The number of logs with consumers that were not selected.
+    pub omitted_consumed: u64,
+    /// The number of logs without consumers that were not selected.
+    pub omitted_unconsumed: u64,
+    /// The sum of [`LogSummary::overtaken_consumers`] over all logs, selected or not.
+    pub overtaken_consumers: u64,
+    /// The number of logs and consumers in `consumed`.
+    consumed_count: usize,
+}
+
+/// What the metrics report about one log.
+#[derive(Debug)]
+pub struct LogSummary {
+    /// The log's extent, retention and consumers.
+    pub status: LogStatus,
+    /// The number of consumers whose unread messages retention or a trim has discarded.
+    pub overtaken_consumers: u64,
+}
+
+impl Service {
+    /// Visits all logs, and selects logs until they and their consumers number `count_max`.
+    pub async fn survey_logs(&self, count_max: usize) -> LogSurvey {
+        let (mut survey, mut start) = (LogSurvey::default(), Vec::new());
+        while let Some(next) = self.survey_step(&start, count_max, &mut survey) {
+            start = next;
+            yield_now().await;
+        }
+        survey
+    }
+
+    /// Adds some logs from the name `start` on. Returns the next name, if there is one.
+    fn survey_step(
+        &self,
+        start: &[u8],
+        count_max: usize,
+        survey: &mut LogSurvey,
+    ) -> Option<Vec<u8>> {
+        let (state, mut count) = (self.replica.read_state(), 0);
+        for view in state.logs(start, None) {
+            if count >= STEP_COUNT {
+                return Some(view.name().to_vec());
+            }
+            let log = LogSummary::of(&view);
+            count += log.count();
+            survey.add(log, count_max);
+        }
+        None
+    }
+}
+
+impl LogSurvey {
+    fn add(&mut self, log: LogSummary, count_max: usize) {
+        self.overtaken_consumers += log.overtaken_consumers;
+        if log.status.consumers.is_empty() {
+            self.unconsumed.push(log);
+        } else if self.consumed_count < count_max {
+            self.consumed_count += log.count();
+            self.consumed.push(log);
+        } else {
+            self.omitted_consumed += 1;
+        }
+        let room = count_max.saturating_sub(self.consumed_count);
+        self.omitted_unconsumed += self.unconsumed.len().saturating_sub(room) as u64;
+        self.unconsumed.truncate(room);
+    }
+}
+
+impl LogSummary {
+    fn of(view: &LogView<'_>) -> LogSummary {
+        let status = view.status();
+        let overtaken = status.consumers.iter().filter(|it| view.has_overtaken(it.position));
+        LogSummary { overtaken_consumers: overtaken.count() as u64, status }
+    }
+
+    /// Counts the log and its consumers.
+    fn count(&self) -> usize {
+        1 + self.status.consumers.len()
+    }
+}
