@@ -53,7 +53,7 @@ impl Default for Options {
             admits_anonymous: false,
             super_digest: None,
             sasl_users: SaslUsers::default(),
-            sasl_superuser: Some("super".to_owned()),
+            sasl_superuser: None,
             requires_sasl: false,
             lists_clients: false,
         }

@@ -185,7 +185,7 @@ class ZooKeeper(System):
             yield "the native port bypasses the required SASL"
         if get("zookeeper_servers") and not is_ensemble:
             yield "the node publishes servers, unlike the standalone source"
-        if users and get("zookeeper_sasl_superuser", "super") not in report.get("superusers", ["none"]):
+        if users and get("zookeeper_sasl_superuser", "none") not in report.get("superusers", ["none"]):
             yield f"the superusers of the source are {report.get('superusers')}"
         for side, setting in (("client", "zookeeper_tls_cert"), ("peer", "tls_cert")):
             is_announced = translation.has_note(f"{SIDES[side]}.keyStore.location")

@@ -173,14 +173,15 @@ fn sasl_proves_a_user_only_with_the_right_password() {
     assert_eq!([sasl(&mut ann, "ann", "secret"), sasl(&mut root, "super", "root")], [OK, OK]);
     ann.ok(&Request::create_with_acl("/a", &[(31, "auth", "")]));
     assert_eq!(acl_of(&mut ann, "/a"), ["31 sasl ann"]);
-    root.set("/a", b"");
+    // Regression: by default, the user `super` bypassed all ACLs.
+    assert_eq!(root.code(&Request::get_data("/a", false)), NO_AUTH);
     assert_eq!(guesser.code(&Request::get_data("/a", false)), NO_AUTH);
     assert_eq!(sasl(&mut guesser, "ann", "guess"), AUTH_FAILED);
     guesser.assert_closes();
 }
 
 #[test]
-fn sasl_superuser_can_be_renamed_and_disabled() {
+fn only_the_configured_sasl_superuser_bypasses_acls() {
     let mut ensemble = Ensemble::start(1);
     ensemble.options.sasl_users = "ann:secret\nsuper:secret".parse().unwrap();
     ensemble.open(1).ok(&Request::create_with_acl("/a", &[(31, "digest", DIGEST)]));

@@ -92,7 +92,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "zookeeper-sasl-superuser",
         value_name: "NAME",
-        help: "SASL user that bypasses all ACLs, or `none`; ZooKeeper's superUser [default: super]",
+        help: "SASL user that bypasses all ACLs, or `none`; ZooKeeper's superUser [default: none]",
         set: |draft, text| {
             if text.is_empty() || text.contains([',', ':']) {
                 return Err("one SASL user name, or `none`".to_owned());
