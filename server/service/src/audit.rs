@@ -1,4 +1,6 @@
 //! The audit log. Every line names the API, the client's address and the user that it claimed.
+//! A name that a client sent with a password is logged only if it is a user, because it may itself be
+//! a misplaced password.
 //!
 //! Refusals are rate-limited so that a retrying client cannot fill the disk. Each line reports how
 //! many lines were suppressed before it.
@@ -8,13 +10,13 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
-use state::NAME_BYTES_MAX;
+use state::{NAME_BYTES_MAX, State};
 use support::clock::Clock;
 use tracing::field::display;
 
 use crate::api::source::Source;
 
-/// The user in the audit line about a token that belongs to no user.
+/// The user in the audit line about a token or a name that belongs to no user.
 pub(crate) const UNKNOWN_USER: &str = "unknown";
 
 /// The limit on refusals that are logged per second, across all clients.
@@ -29,6 +31,11 @@ struct Quota {
     second: u64,
     logged: u32,
     suppressed: u64,
+}
+
+/// Returns the name to log for a client that has sent `name` with a password.
+pub(crate) fn known_name<'a>(state: &State, name: &'a str) -> &'a str {
+    if state.access_control().user_id(name).is_some() { name } else { UNKNOWN_USER }
 }
 
 /// Logs that a client that claimed to be `user` was refused `what`, subject to the rate limit.

@@ -135,7 +135,7 @@ impl Authenticator {
             }
             Err(if has_loaded_users { unauthenticated(WRONG_PASSWORD) } else { users_not_loaded() })
         };
-        let mut unanswered = Unanswered(Some((source, user.as_str())));
+        let mut unanswered = Unanswered(Some((source, audit::known_name(&state.read(), &user))));
         let result = attempt.await;
         unanswered.0.take();
         result
@@ -206,6 +206,7 @@ impl Authenticator {
         if self.proofs.known_result(&attempt) == Some(true) {
             return Disclosure::Now;
         }
+        let user = if is_user { user } else { UNKNOWN_USER };
         match self.proofs.paced_until_ms(&attempt, now_ms).filter(|until_ms| *until_ms > now_ms) {
             Some(until_ms) if until_ms <= arrived_ms + WAIT_MS_MAX => Disclosure::At(until_ms),
             Some(_) => {
@@ -258,7 +259,7 @@ impl Authenticator {
         let known_result = || {
             let is_correct = self.passwords.known_result(&attempt)?;
             let is_early = !is_correct && self.passwords.is_early_retry(&attempt, now_ms());
-            Some(if is_early { Err(too_many_failures(user)) } else { Ok(is_correct) })
+            Some(if is_early { Err(too_many_failures()) } else { Ok(is_correct) })
         };
         if let Some(result) = known_result() {
             return result;
@@ -271,7 +272,7 @@ impl Authenticator {
         }
         let paced_until_ms = self.passwords.paced_until_ms(&attempt, now_ms());
         let Ok(turn) = turn else {
-            return Err(paced_until_ms.map_or_else(too_many_logins, |_| too_many_failures(user)));
+            return Err(paced_until_ms.map_or_else(too_many_logins, |_| too_many_failures()));
         };
         if let Some(until_ms) = paced_until_ms {
             sleep_until(epoch + Duration::from_millis(until_ms)).await;
@@ -299,7 +300,7 @@ impl Authenticator {
         if is_correct || paced_until_ms.is_none() {
             Ok(is_correct)
         } else {
-            Err(too_many_failures(user))
+            Err(too_many_failures())
         }
     }
 }
@@ -313,10 +314,9 @@ fn too_many_logins() -> Error {
     retry_later("too many concurrent logins; try again later", HASHING_QUEUE_TIMEOUT)
 }
 
-fn too_many_failures(user: &str) -> Error {
-    let user = if state::is_valid_name(user) { user } else { "this user" };
-    let message = format!("too many wrong passwords for {user} from this address; try again later");
-    retry_later(&message, Duration::from_millis(RETRY_AFTER_MS))
+fn too_many_failures() -> Error {
+    let message = "too many wrong passwords for this user from this address; try again later";
+    retry_later(message, Duration::from_millis(RETRY_AFTER_MS))
 }
 
 /// A user's password record in the state.

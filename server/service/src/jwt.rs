@@ -208,7 +208,8 @@ impl Verifier {
                     tables.failed_tokens.insert(hash, *error);
                 }
             })?;
-            let (login, key) = (Arc::new(JwtLogin::new(user)), key.clone());
+            let login = Arc::new(JwtLogin::new(user, self.policy.accepts_password_users));
+            let key = key.clone();
             let verified = Verified { login, expires_ms, key, algorithm: token.algorithm };
             return Ok(Arc::clone(&tables.logins.entry(hash).or_insert(verified).login));
         }

@@ -12,6 +12,7 @@ use crate::support::{Node, PASSWORD, Process, holdfast, login, run};
 
 mod admins;
 mod contexts;
+mod hints;
 mod jwts;
 mod logs;
 mod ports;
@@ -191,7 +192,8 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
     // The client reports the throttling if it times out in the second between the refusal and its
     // retry. The timeout grows, because the refusal comes later on a slow machine.
     let mut guesses = (4..40).map(|number| guess(number, &format!("{}ms", number * 200)));
-    let throttled = guesses.find(|run| run.stderr.contains("too many wrong passwords for root"));
+    let throttled =
+        guesses.find(|run| run.stderr.contains("too many wrong passwords for this user"));
     throttled.expect("a throttled guess").expect(5, &[]);
     // Throttling does not affect the right password.
     node.files().write("password", PASSWORD);

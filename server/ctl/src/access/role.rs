@@ -11,10 +11,11 @@ use state::{
 };
 
 use super::admins::{LastAdminArgs, Removal};
-use super::{Records, check_name, confirm, not_found, permissions};
+use super::{Records, check_name, confirm, describe_grant, not_found, permissions};
 use crate::connect::{Cluster, ConnectArgs, block_on, non_empty_arg};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
+use crate::shell::word;
 use crate::status::survey;
 
 const LONG_ABOUT: &str = "\
@@ -59,7 +60,7 @@ pub struct Args {
 enum Command {
     /// Grant permissions to a role, and create the role if necessary
     Grant(Change),
-    /// Revoke a role's permissions on one range; grants on other ranges remain
+    /// Revoke a role's permissions on one range; exit with 4 if a wider grant still covers it
     Revoke {
         #[command(flatten)]
         change: Change,
@@ -333,11 +334,28 @@ fn revoke(
                 Exit::NotFound,
                 format!("role {name} has no such permission"),
             )
-            .hint(format!("`holdfast role show {name}` lists its permissions")));
+            .hint(format!("`holdfast role show {}` lists its permissions", word(name))));
         }
         removal.apply(&client, &records, last_admin).await?;
+        let revoked = Grant { verbs: taken, over, start: &start, end: end.as_deref() };
+        if let Some(wider) = records.grants_of(name).iter().find(|it| is_wider(it, &revoked)) {
+            let wider = describe_grant(wider, Format::Plain);
+            let message =
+                format!("the grant was revoked, but role {name} keeps access through `{wider}`");
+            return Err(Failure::new(Exit::ConditionFalse, message)
+                .hint("revoke that grant too, and grant the ranges that the role still needs"));
+        }
         confirm(*output, &json!({ "role": name, "verbs": verb_names(taken), "revoked": true }))
     })
+}
+
+/// Returns whether `grant` has a verb of `other`, on a larger range that contains that of `other`.
+fn is_wider(grant: &Grant<'_>, other: &Grant<'_>) -> bool {
+    grant.over == other.over
+        && grant.verbs.iter().any(|verb| other.verbs.has(verb))
+        && (grant.start, grant.end) != (other.start, other.end)
+        && grant.start <= other.start
+        && grant.end.is_none_or(|end| other.end.is_some_and(|other| other <= end))
 }
 
 fn verb_names(verbs: Verbs) -> Vec<&'static str> {

@@ -21,6 +21,7 @@ use crate::date::utc;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
 use crate::secret;
+use crate::shell::word;
 
 const LONG_ABOUT: &str = "\
 Manage users, passwords and tokens for authentication.
@@ -305,7 +306,8 @@ pub(crate) async fn is_authentication_enabled(client: &Client) -> Result<bool, F
 fn note_missing_role(records: &Records, role: &str) {
     if !records.roles().contains(&role) {
         note(&format!(
-            "role {role} does not exist yet; create it with `holdfast role grant {role} VERBS --prefix PREFIX`"
+            "role {role} does not exist yet; create it with `holdfast role grant {} VERBS --prefix PREFIX`",
+            word(role)
         ));
     }
 }
@@ -395,9 +397,10 @@ fn revoke_token(
         });
         let hint = match owner {
             Some(user) => {
-                format!("the token belongs to {user}: `holdfast user token {user} --revoke {id}`")
+                let command = format!("holdfast user token {} --revoke {id}", word(user));
+                format!("the token belongs to {user}: `{command}`")
             }
-            None => format!("`holdfast user show {name}` lists the tokens of this user"),
+            None => format!("`holdfast user show {}` lists the tokens of this user", word(name)),
         };
         Err(Failure::new(Exit::NotFound, format!("{name} has no token {id}")).hint(hint))
     })?;

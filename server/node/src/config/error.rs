@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use support::shell;
 use support::text::visible;
 
 /// One error in a configuration. These are user errors, detected before the node starts.
@@ -64,8 +65,9 @@ pub enum ConfigError {
     },
     /// The configuration file belongs to etcd or ZooKeeper.
     #[error(
-        "--config {file}: this is {format}; translate it with `holdfast config {command} {file}`",
-        file = path.display()
+        "--config {file}: this is {format}; translate it with `holdfast config {command} {word}`",
+        file = path.display(),
+        word = shell::word(path.display())
     )]
     Foreign {
         /// The configuration file.

@@ -17,6 +17,8 @@ pub struct JwtConfig {
     pub user_claim: Option<String>,
     /// The text that precedes the claim in the user's name.
     pub user_prefix: Option<String>,
+    /// Whether a token may name a user who has a password.
+    pub accepts_password_users: bool,
     /// Whether the claim `email` names a user even if the issuer has not verified the address.
     pub accepts_unverified_email: bool,
     /// Whether the tokens have etcd's format, which has no issuer or audience.
@@ -32,6 +34,7 @@ impl JwtConfig {
             audience: self.audience.clone(),
             user_claim: self.user_claim.as_deref().unwrap_or(default_claim).to_owned(),
             user_prefix: self.user_prefix.clone().unwrap_or_default(),
+            accepts_password_users: self.accepts_password_users,
             accepts_unverified_email: self.accepts_unverified_email,
             requires_expiry: !self.accepts_etcd_tokens,
         }

@@ -62,7 +62,7 @@ impl Layers {
         allowed: String,
     ) {
         self.unresolved.insert(setting.flag);
-        let (origin, value) = (origin.describe(setting), value.to_owned());
+        let (origin, value) = (origin.describe(setting), setting.displayed(value));
         self.errors.push(ConfigError::Value { origin, value, allowed });
     }
 

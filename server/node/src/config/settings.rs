@@ -44,6 +44,12 @@ pub struct Setting {
 }
 
 impl Setting {
+    /// Returns `value` as it may be printed. The superuser's digest would allow guessing its password
+    /// offline, so it is replaced with a text that the setting does not accept.
+    pub(super) fn displayed(&self, value: &str) -> String {
+        if self.flag == "zookeeper-super-digest" { "<hidden>" } else { value }.to_owned()
+    }
+
     /// Finds a setting by its flag name.
     pub fn by_flag(flag: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|setting| setting.flag == flag)

@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 
 use engine::OpenError;
 use replica::membership::LocalMembership;
+use support::shell;
 
 use super::bootstrap::check_cluster_id;
 use super::error::NodeError;
@@ -141,6 +142,7 @@ pub fn check(config: &NodeConfig) -> Report {
         .ok();
     let allows_invalid = config.tls.as_ref().is_some_and(|tls| tls.allows_invalid);
     let host = config.peers.get(&config.id).map_or("HOST", |address| host_of(address));
+    let host = shell::word(host);
     let replace = format!(
         "correct the file, or create a certificate with `holdfast cert node {host}`; \
          --tls-allow-invalid uses the files as they are"

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::{Error, ErrorCode, Login};
-use state::{Permission, State};
+use state::{Permission, State, is_valid_name};
+use support::shell;
 use tokio::time::sleep;
 
 use crate::api::source::Source;
@@ -127,7 +128,9 @@ impl Service {
         let certificate = certificate.filter(|_| login.is_none());
         let certified = certificate.map(|it| self.identify_certificate(source, &it));
         let claimed = match (&login, &certified) {
-            (Some(Login::Password { user, .. }), _) => Some(user.clone()),
+            (Some(Login::Password { user, .. }), _) => {
+                Some(audit::known_name(&self.replica.read_state(), user).to_owned())
+            }
             (Some(Login::Token(_)), _) => Some(UNKNOWN_USER.to_owned()),
             (None, None | Some(Caller::Nobody)) => None,
             (None, Some(caller)) => Some(caller.name().to_owned()),
@@ -203,22 +206,32 @@ impl Service {
         let is_user = caller.user_id(&state) != 0;
         // An issuer signs tokens for anyone, so only a user's existence makes a JWT a credential.
         let needs_user = is_enforced || caller.jwt().is_some();
+        let is_foreign = caller.jwt().is_some_and(|login| login.names_foreign_user(&state));
         match caller {
+            Caller::User { name, .. } if is_foreign => Some(format!(
+                "user {name} has a password, so a JWT cannot name it; add a user with --no-password, \
+                 or start the nodes with --jwt-password-users"
+            )),
             Caller::Nobody if is_tls || is_enforced => Some(
                 "authentication required: present a client certificate (--cert and --key) or log \
                  in as a user"
                     .to_owned(),
             ),
             Caller::User { .. } if needs_user && !is_user => {
-                let name = caller.name().escape_debug();
-                Some(caller.ambiguity(state.access_control()).unwrap_or_else(|| {
-                    format!(
-                        "user {name} does not exist; an administrator can add it with `holdfast \
-                         user add {name}`"
-                    )
-                }))
+                let ambiguity = caller.ambiguity(state.access_control());
+                Some(ambiguity.unwrap_or_else(|| unknown_user(caller.name())))
             }
             Caller::Nobody | Caller::User { .. } | Caller::Administrator => None,
         }
     }
+}
+
+fn unknown_user(name: &str) -> String {
+    if !is_valid_name(name) {
+        return format!("user {} does not exist, and its name is not valid", name.escape_debug());
+    }
+    let word = shell::word(name);
+    format!(
+        "user {name} does not exist; an administrator can add it with `holdfast user add {word}`"
+    )
 }

@@ -236,7 +236,10 @@ impl Claims<'_> {
         if *error == AuthError::InvalidToken
             && let Some(Ok(login)) = self.jwt(service)
         {
-            return audit::rejected(self.source(), login.user(), "the JWT's user does not exist");
+            let is_foreign = login.names_foreign_user(&service.replica.read_state());
+            let problem = if is_foreign { "has a password" } else { "does not exist" };
+            let reason = format_args!("the JWT's user {problem}");
+            return audit::rejected(self.source(), login.user(), reason);
         }
         let state = service.replica.read_state();
         let caller = self.certified(service, &state);

@@ -66,7 +66,8 @@ pub async fn log_in(
     let (user, source) = (Namespace::Users.to_stored(user), Source { api: Api::Etcd, address });
     let caller = check_password(service, source, &user, password).await.inspect_err(|error| {
         if *error != AuthError::NotEnabled {
-            audit::rejected(source, &user, error);
+            let user = audit::known_name(&service.replica.read_state(), &user);
+            audit::rejected(source, user, error);
         }
     })?;
     let secret = random_number()?;

@@ -75,7 +75,7 @@ impl Caller {
                 user.is_some_and(|user| user.mod_revision == *revision)
             }
             Proof::Token { key } => state.get(key).is_some(),
-            Proof::Jwt(_) => true,
+            Proof::Jwt(login) => !login.names_foreign_user(state),
         };
         access_control.user_id(name).filter(|_| is_valid).unwrap_or(0)
     }

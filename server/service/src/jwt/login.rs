@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use protocol::{Error, ErrorCode};
+use state::{Record, State};
 use tokio::sync::Notify;
 
 use crate::queue::ClientQueue;
@@ -14,6 +15,7 @@ use crate::queue::ClientQueue;
 /// The login that all connections with one token share. It is equal only to itself.
 pub struct JwtLogin {
     user: String,
+    accepts_password_user: bool,
     has_ended: AtomicBool,
     ended: Notify,
     /// The connections to wake at the end. The wrapper keeps the auto traits of `Caller`.
@@ -21,14 +23,21 @@ pub struct JwtLogin {
 }
 
 impl JwtLogin {
-    pub(super) fn new(user: String) -> JwtLogin {
+    pub(super) fn new(user: String, accepts_password_user: bool) -> JwtLogin {
         let (has_ended, ended, queues) = Default::default();
-        JwtLogin { user, has_ended, ended, queues }
+        JwtLogin { user, accepts_password_user, has_ended, ended, queues }
     }
 
     /// The stored name of the user that the token claims.
     pub fn user(&self) -> &str {
         &self.user
+    }
+
+    /// Whether the token names a user who has a password, and must not. Such a user was not created
+    /// for the issuer, which could otherwise act as any administrator.
+    pub(crate) fn names_foreign_user(&self, state: &State) -> bool {
+        !self.accepts_password_user
+            && state.get(&Record::User(&self.user).to_key()).is_some_and(|it| it.value_bytes > 0)
     }
 
     /// Whether the token has expired or its key was removed.

@@ -102,6 +102,7 @@ pub(super) fn policy() -> Policy {
         audience,
         user_claim: "sub".to_owned(),
         user_prefix: String::new(),
+        accepts_password_users: true,
         accepts_unverified_email: false,
         requires_expiry: true,
     }

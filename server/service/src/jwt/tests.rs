@@ -350,7 +350,8 @@ fn concurrent_checks_of_a_token_share_one_login() {
 
 #[test]
 fn end_of_a_login_reaches_every_connection_and_waiter() {
-    let (login, mut cx) = (JwtLogin::new("ann".to_owned()), Context::from_waker(Waker::noop()));
+    let (login, mut cx) =
+        (JwtLogin::new("ann".to_owned(), false), Context::from_waker(Waker::noop()));
     // With this many connections, the login prunes its list of them.
     let queues: Vec<_> = (0..20).map(|id| Arc::new(ClientQueue::new(ClientId(id)))).collect();
     for queue in &queues {

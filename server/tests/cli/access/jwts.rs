@@ -73,6 +73,26 @@ fn jwt_needs_its_user_before_authentication_is_enabled() {
     node.run(&[&LOGIN[..], &["put", "key", "value"]].concat()).expect(1, &["does not exist"]);
 }
 
+/// Regression test: a JWT with the subject `root` became the administrator who has a password.
+#[test]
+fn jwt_names_a_user_with_a_password_only_if_the_node_allows_that() {
+    let issuer = Issuer::new(1);
+    let (mut node, keys) = start(&issuer);
+    let token = issuer.token("root", now_s() + 3_600);
+    let get = |node: &Node| {
+        node.files().write("token", &token);
+        node.run(&[&LOGIN[..], &["get", "key"]].concat())
+    };
+    get(&node).expect(1, &["root has a password", "--jwt-password-users"]);
+    assert_eq!(read_on_other_ports(&node, &token).0, [false; 3]);
+    assert_line(&node.stop(), &["audit", "etcd", "the JWT's user has a password"]);
+
+    let flags = ["--jwt-keys", &keys.path("keys"), "--jwt-password-users"];
+    let lenient = Node::of(layout(1).flags(flags).flags(CLAIMS));
+    lenient.add_root();
+    get(&lenient).expect(3, &[]);
+}
+
 #[test]
 fn every_port_admits_only_valid_jwts_and_no_output_contains_one() {
     let issuer = Issuer::new(1);

@@ -199,6 +199,26 @@ fn refusal_on_each_port_is_audited_with_api_address_and_user() {
     }
 }
 
+/// Regression test: a password that a client had sent as a part of its name reached the log.
+#[test]
+fn name_that_is_no_user_stays_out_of_the_log() {
+    let mut site = Site::start(&[]);
+    site.native("node", &["get", "k", "--user", "root:hunter2", "--password-file", "password"])
+        .expect(1, &[]);
+    // Enough different passwords to reach the throttle, which has its own message.
+    for password in 0..6 {
+        let login = json!({ "name": "root:hunter2", "password": password.to_string() });
+        site.etcd("node", "auth/authenticate", &login);
+    }
+    site.zookeeper("node", &["hunter2:root"], &AclEntry::anyone(Permissions::ALL));
+    let log = site.node.stop();
+    assert!(!log.contains("hunter2"), "{log}");
+    assert_line(&log, &["audit", "too many wrong passwords"]);
+    for api in ["native", "etcd", "zookeeper"] {
+        assert_line(&log, &["audit", &format!("api=\"{api}\""), "user=\"unknown\""]);
+    }
+}
+
 /// Regression test: digests for ACLs counted as wrong passwords, and closed connections.
 #[test]
 fn outdated_passwords_and_acl_digests_deny_no_correct_login() {

@@ -38,6 +38,14 @@ pub(super) const SETTINGS: &[Setting] = &[
         set: |draft, text| claim(text).map(|prefix| draft.config.jwt.user_prefix = Some(prefix)),
     },
     Setting {
+        flag: "jwt-password-users",
+        value_name: "",
+        help: "Accept a JWT that names a user who has a password, such as `root`",
+        set: |draft, text| {
+            switch(text).map(|is_on| draft.config.jwt.accepts_password_users = is_on)
+        },
+    },
+    Setting {
         flag: "jwt-unverified-email",
         value_name: "",
         help: "With --jwt-user-claim email, accept a JWT whose `email_verified` is false",

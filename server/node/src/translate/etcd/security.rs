@@ -212,6 +212,8 @@ fn tokens(draft: &mut Draft<'_>) -> Result<(), TranslateError> {
         if let (Some(key), None) = (option("pub-key"), option("priv-key")) {
             draft.set("jwt-keys", key);
             draft.set("jwt-etcd-tokens", true);
+            // In etcd, the same users have both passwords and tokens.
+            draft.set("jwt-password-users", true);
             let text = "holdfast accepts the JWTs that this key verifies, but unlike etcd also \
                 passwords, tokens whose `revision` precedes a change to users or roles, and the \
                 key's other signature algorithms";
@@ -219,7 +221,7 @@ fn tokens(draft: &mut Draft<'_>) -> Result<(), TranslateError> {
         } else {
             let text = "holdfast issues its own tokens, which expire only while unused; if another \
                 service signs JWTs with etcd's key, add --set jwt_keys=PUBLIC_KEY_FILE --set \
-                jwt_etcd_tokens=true";
+                jwt_etcd_tokens=true --set jwt_password_users=true";
             draft.note(NoteKind::Changed, NAME, text);
         }
     }
