@@ -17,6 +17,7 @@ use crate::shell::word;
 
 mod authority;
 mod issue;
+mod kubernetes;
 mod record;
 mod revoke;
 
@@ -105,6 +106,9 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Keep a CA and its certificates in Kubernetes secrets; a Job of the Helm chart runs this
+    #[command(hide = true)]
+    Kubernetes(kubernetes::Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -161,6 +165,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         }
         Command::Crl { list } => return update_list(Targets::default(), &list),
         Command::Show { file, output } => return show(&file, output.format),
+        Command::Kubernetes(args) => return kubernetes::run(&args),
     };
     let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());
     match output.format {

@@ -11,6 +11,7 @@ use rcgen::{
 use support::clock::Clock;
 use tls::{CertificateDer, FileError};
 use x509_parser::extensions::ParsedExtension;
+use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, X509Version};
 
 use crate::outcome::Failure;
@@ -27,6 +28,13 @@ pub(super) struct Authority {
 impl Authority {
     pub(super) fn new(certificate: CertificateDer<'static>, key: KeyPair) -> Authority {
         Authority { certificate, key }
+    }
+
+    /// Parses the first certificate and the key. Returns `None` if either is malformed.
+    pub(super) fn from_pem(certificate: &str, key: &str) -> Option<Authority> {
+        let (_, section) = parse_x509_pem(certificate.as_bytes()).ok()?;
+        parse(&section.contents)?;
+        Some(Authority::new(section.contents.into(), KeyPair::from_pem(key).ok()?))
     }
 
     /// Reads `ca.crt` and `ca.key`. If `ca.crt` holds several certificates, as during a CA

@@ -31,12 +31,14 @@ pub(super) enum Subject {
     Node(Vec<String>),
     /// A client that authenticates as this user.
     User(String),
+    /// A client that has this name as its common name and as a DNS name, as cert-manager issues it.
+    Client(String),
 }
 
 /// A certificate and its key, in PEM.
 pub(super) struct Issued {
-    cert: String,
-    key: String,
+    pub(super) cert: String,
+    pub(super) key: String,
     /// The certificate for the CA's record. `None` for the CA's own certificate.
     der: Option<CertificateDer<'static>>,
     /// The reason why the certificate fails verification, if it does.
@@ -94,6 +96,12 @@ fn sign_with(ca: &Authority, kind: &Subject, days: u32, added: &[&str]) -> Resul
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             params
         }
+        Subject::Client(name) => {
+            let mut params = params(days, name)?;
+            params.subject_alt_names = vec![host(name)?];
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+            params
+        }
     };
     if params.not_after.unix_timestamp() > ca.ends() {
         params.not_after = date_time_ymd(1970, 1, 1) + seconds(ca.ends());
@@ -103,7 +111,7 @@ fn sign_with(ca: &Authority, kind: &Subject, days: u32, added: &[&str]) -> Resul
     let cert = ca.sign(&params, &key).map_err(failed)?;
     let verified = match kind {
         Subject::Node(hosts) => tls::verify_issued_server(&cert, &ca.certificate, hosts),
-        Subject::User(_) => tls::verify_issued_client(&cert, &ca.certificate),
+        Subject::User(_) | Subject::Client(_) => tls::verify_issued_client(&cert, &ca.certificate),
     };
     let rejection = verified.err().map(|why| format!("the new certificate {why}"));
     let defect = ca.defect().map(str::to_owned).or(rejection);
@@ -161,6 +169,13 @@ impl Issued {
             |letter: char| !letter.is_control() && !letter.is_whitespace() && letter != '/';
         if name.is_empty() || name.starts_with(['.', '-']) || !name.chars().all(is_allowed) {
             return Err(invalid_name(name));
+        }
+        // Some file systems ignore case.
+        if self.der.is_some() && name.eq_ignore_ascii_case("ca") {
+            let message =
+                format!("the name `{name}` is reserved for the CA's files ca.crt and ca.key");
+            return Err(Failure::usage(message)
+                .hint("choose another user name; for a node, list another of its hosts first"));
         }
         let [cert, key] = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
         let mut files = Files { cert, key, replaced: None };
@@ -246,6 +261,22 @@ mod tests {
         // Regression: the hint warned of a new CA, whatever the certificate.
         assert!(refused.hint.unwrap().contains("the old certificate stays valid"));
         assert_eq!(fs::read(&node.key).unwrap(), before);
+    }
+
+    /// Regression: `cert user ca --force` and `cert node ca --force` overwrote the CA's key.
+    #[test]
+    fn issued_certificate_never_replaces_the_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        issue(dir.path());
+        let (key, ca) = (dir.path().join("ca.key"), Authority::read(dir.path()).unwrap());
+        let before = fs::read(&key).unwrap();
+        for (name, force) in [("ca", true), ("ca", false), ("CA", true)] {
+            for subject in [Subject::User(name.to_owned()), Subject::Node(vec![name.to_owned()])] {
+                let refused = sign(&ca, &subject, 1).unwrap().write(dir.path(), name, force).err();
+                assert!(refused.unwrap().message.contains("reserved"));
+            }
+        }
+        assert_eq!(fs::read(&key).unwrap(), before);
     }
 
     #[test]
