@@ -22,7 +22,7 @@ spec:
     # A rule without `from` admits all pods.
     - ports:
         - port: clients
-    # Metrics contain no key, lock or user names. The kubelet's probes are always allowed.
+    # Metrics contain no key, lock or user names, and with TLS no names of logs. The kubelet's probes are always allowed.
     - ports:
         - port: metrics
     - ports:

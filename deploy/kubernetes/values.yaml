@@ -2,9 +2,11 @@
 #
 #     HOLDFAST_REWRITE_GOLDEN=1 scripts/check-deploy chart
 #
-# They keep the secret and the memory settings of earlier manifests, so that the new one can be applied over those.
+# They keep the secret, the access and the memory settings of earlier manifests, so that the new one can be applied over those.
 tls:
   mode: secret
+auth:
+  enabled: false
 resources:
   requests: {memory: 1Gi}
 memoryPercent: 0

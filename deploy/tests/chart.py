@@ -3,7 +3,6 @@
 With HOLDFAST_REWRITE_GOLDEN=1, it rewrites the manifest. It needs neither root nor a cluster.
 """
 
-import base64
 import json
 import os
 import re
@@ -95,13 +94,14 @@ VALUE_SETS: dict[str, Object] = {
         "backup": {"enabled": True, "url": "file:///backups", "existingClaim": "backups", "replicas": 1, "keep": "4w"},
     },
 }
+PLAINTEXT_BACKUP: Object = {"persistence": {"keySecret": "data-key"}, "backup": {"enabled": True, "url": "s3://backups/holdfast"}}
 # Values, and a part of the error that they must cause.
 REJECTED: list[tuple[Object, str]] = [
     ({"replicas": 4}, "replicas"),
     ({"replicas": 5, "confirmShrinkTo": 3}, "in advance"),
     ({"replicaCount": 3}, "replicaCount"),
     ({"backup": {"store": {"endpiont": ""}}}, "endpiont"),
-    ({"auth": {"jwt": {"keysConfigMap": "jwks"}}}, "needs auth.enabled"),
+    ({"auth": {"enabled": False, "jwt": {"keysConfigMap": "jwks"}}}, "needs auth.enabled"),
     ({"auth": {"enabled": True, "jwt": {"keysConfigMap": "jwks"}}}, "auth.jwt.issuer"),
     ({"auth": {"enabled": True, "jwt": {"keysConfigMap": "jwks", "kubernetesKeys": {"enabled": True}}}}, "only one of"),
     ({"clusterId": "abc"}, "clusterId"),
@@ -109,7 +109,7 @@ REJECTED: list[tuple[Object, str]] = [
     ({"fullnameOverride": "r" * 41}, "at most 40"),
     ({"fullnameOverride": "1db"}, "must start with a letter"),
     ({"podLabels": {"app.kubernetes.io/name": "other"}}, "selects the pods"),
-    ({"tls": {"mode": "secret"}, "auth": {"enabled": True}}, "tls.existingClientSecrets.root"),
+    ({"tls": {"mode": "secret"}}, "tls.existingClientSecrets.root"),
     ({"resources": {"limits": {"memory": "256Mi"}}}, "a node needs 256 MiB"),
     ({"tls": {"mode": "disabled", "crlSecret": "revoked"}}, "tls.crlSecret needs TLS"),
     ({"tls": {"mode": "disabled"}, "etcd": {"enabled": True}}, "etcd.plaintext=true"),
@@ -117,6 +117,7 @@ REJECTED: list[tuple[Object, str]] = [
     ({"tls": {"mode": "disabled"}, "auth": {"enabled": True}}, "auth.enabled needs TLS"),
     ({"backup": {"enabled": True}}, "need backup.url"),
     ({"backup": {"enabled": True, "url": "file:///backups"}}, "needs backup.existingClaim"),
+    (PLAINTEXT_BACKUP, "the backups would be plaintext"),
     ({"backup": {"every": "2h"}}, "100ms to 1h"),
     ({"backup": {"keep": "0d"}}, "1s to 36500d"),
     ({"restore": {"at": "2026-03-14 09:26:53"}}, "no time zone"),
@@ -213,6 +214,28 @@ def authentication(objects: dict[str, Object]) -> None:
     passed("with authentication, a new cluster admits only root")
 
 
+def safe_defaults() -> None:
+    """Regression: each rendering had another CA, and every certificate of a new release had full access."""
+    values: Object = {"tls": {"clients": ["app"]}}
+    objects = render(values)
+    require(objects == render(values) and not any(key.startswith("Secret/") for key in objects), "rendering creates keys")
+    [_, named] = objects["Role/holdfast-certs"]["rules"]
+    secrets = {f"holdfast-{suffix}" for suffix in ("ca", "tls", "client-root", "client-app")}
+    require(set(named["resourceNames"]) == secrets, f"the Job for certificates can read {named['resourceNames']}")
+    for changes, has_auth in (({}, True), ({"auth": {"enabled": False}}, False), ({"tls": {"mode": "disabled"}}, False)):
+        objects = render(values | changes)
+        found = ["HOLDFAST_INITIAL_ADMIN" in node_variables(objects), any(key.startswith("Job/holdfast-auth") for key in objects)]
+        require(found == [has_auth] * 2, f"with {changes}, authentication is not {has_auth}")
+    passed("rendering is repeatable, and a new release with TLS has authentication")
+
+
+def plaintext_backup() -> None:
+    objects = render(PLAINTEXT_BACKUP | {"backup": PLAINTEXT_BACKUP["backup"] | {"plaintext": True}})
+    [agent] = objects["Deployment/holdfast-backup"]["spec"]["template"]["spec"]["containers"]
+    require({"name": "HOLDFAST_BACKUP_PLAINTEXT", "value": "true"} in agent["env"], "the agent would refuse an encrypted cluster")
+    passed("backup.plaintext reaches the backup agent")
+
+
 def encryption(objects: dict[str, Object]) -> None:
     spec = objects["StatefulSet/holdfast"]["spec"]["template"]["spec"]
     [volume] = (found["name"] for found in spec["volumes"] if found.get("secret", {}).get("secretName") == "data-key")
@@ -280,10 +303,12 @@ def names() -> None:
         limit = {"StatefulSet": 52, "Service": 63, "Job": 63}.get(found["kind"], 253)
         require(len(found["metadata"]["name"]) <= limit, f"the name of {key} is too long")
     name = "r" * 31 + "-holdfast"
-    certificate = base64.b64decode(objects[f"Secret/{name}-tls"]["data"]["tls.crt"]).decode()
+    [job] = (found["spec"]["template"]["spec"] for key, found in objects.items() if key.startswith(f"Job/{name}-certs"))
+    plan = json.loads(job["containers"][0]["args"][-1].removeprefix("--plan="))
+    covered = plan["certificates"][plan["nodes"]]["dnsNames"]
     peers = re.findall(r"=([^:]+):", node_variables(objects)["HOLDFAST_PEERS"])
     for host in (peers[0], peers[8], f"{peers[8]}.data.svc", name, f"{name}.data.svc.example.net", "db.example.org"):
-        require("does match" in run("openssl", "x509", "-noout", "-checkhost", host, stdin=certificate), f"the certificate lacks {host}")
+        require(host in covered or f"*.{host.partition('.')[2]}" in covered, f"the certificate lacks {host}")
     passed("the longest release name fits, and the certificate covers the Service and nine nodes")
 
 
@@ -344,6 +369,8 @@ def check() -> None:
     rejected_values()
     names()
     metadata()
+    safe_defaults()
+    plaintext_backup()
     everything = render(EVERYTHING)
     settings(everything)
     listeners(everything)

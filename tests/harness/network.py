@@ -51,12 +51,15 @@ def metric(exposition: str, series: str) -> float:
 
 @functools.cache
 def certificates() -> Path:
-    """A directory of the sandbox with ca.crt, and with server.crt and client.crt and their keys, both for 127.0.0.1 and 127.0.0.2."""
+    """A directory of the sandbox with ca.crt, and with server.crt and client.crt and their keys, both for 127.0.0.1 and 127.0.0.2.
+
+    They also name the Service address of the Kubernetes API, through which pods reach it.
+    """
     directory = WORK / "certificates"
     directory.mkdir()
     create = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-noenc", "-days", "2"]
     signed = ["-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
-    signed += ["-addext", "subjectAltName=IP:127.0.0.1,IP:127.0.0.2", "-addext", "extendedKeyUsage=serverAuth,clientAuth"]
+    signed += ["-addext", "subjectAltName=IP:127.0.0.1,IP:127.0.0.2,IP:10.78.0.1", "-addext", "extendedKeyUsage=serverAuth,clientAuth"]
     for name, flags in {"ca": [], "server": signed, "client": signed}.items():
         run(*create, *flags, "-subj", f"/O=system:masters/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.crt", cwd=directory)
     return directory

@@ -54,7 +54,7 @@ persistence:
   keySecret: ""
 
 tls:
-  # selfSigned: Helm issues the certificates. Do not use it with `helm template` or Argo CD, where every rendering makes a new CA.
+  # selfSigned: a Job creates a CA and issues the certificates.
   # certManager: cert-manager issues and renews them.
   # secret: you provide them.
   # disabled: no encryption and no authentication.
@@ -80,7 +80,8 @@ tls:
 auth:
   # Adds the administrator `root`, which enables authentication. Until then, the nodes admit only `root`.
   # Setting it back to false does not disable authentication.
-  enabled: false
+  # auto: true for a new cluster with TLS; an existing cluster stays as it is. `helm template` and Argo CD take every cluster for new.
+  enabled: auto
   # A secret with the key `password`, which is read once. Without it, `root` logs in only with its certificate.
   rootPasswordSecret: ""
   # Lets users log in with JWTs, such as projected service-account tokens.
@@ -161,7 +162,7 @@ priorityClassName: ""
 
 podLabels: {}
 podAnnotations: {}
-# For the pods of the authentication Job and of `helm test`, for example to opt out of a service mesh's sidecar.
+# For the pods of the Jobs for certificates and authentication, and of `helm test`, for example to opt out of a service mesh's sidecar.
 jobAnnotations: {}
 serviceAccountName: ""
 terminationGracePeriodSeconds: 60
@@ -203,6 +204,8 @@ backup:
   credentialsSecret: ""
   # A secret whose key `key` holds the encryption keys. Keep a copy outside Kubernetes.
   keySecret: ""
+  # Allows backups without keySecret although persistence.keySecret encrypts the volumes.
+  plaintext: false
   # A claim to mount at /backups. Spares on other hosts need the access mode ReadWriteMany.
   existingClaim: ""
   store:

@@ -10,14 +10,24 @@ from harness.processes import ROOT, run
 
 from scenarios.backup import wait_for_backup
 from scenarios.load import Load
-from scenarios.release import VALUES, agents, cluster_id, require_refused, set_values, upgrade, voters
+from scenarios.release import CHART, VALUES, agents, cluster_id, require_refused, set_values, upgrade, voters
+
+
+def require_unchanged_authentication() -> None:
+    """The previous chart has not recorded authentication, so `auto` must not add it to that release."""
+    manifest = run("helm", "upgrade", "holdfast", CHART, "--values=values.yaml", "--set=auth.enabled=auto", "--dry-run=server")
+    require("HOLDFAST_INITIAL_ADMIN" not in manifest, "the default would enable authentication in an existing release")
 
 
 def upgrade_from_previous(cluster: Cluster, load: Load) -> None:
     load.passed("the previous release serves the clients")
     before, level = cluster_id(cluster), supported_level(Path("bin/holdfast"))
+    names = ("holdfast-ca", "holdfast-tls", "holdfast-client-root", "holdfast-client-app")
+    secrets = [cluster.api.secret(name) for name in names]
+    require_unchanged_authentication()
     with cluster.stopping_cleanly(1, 2, 3):
         upgrade(cluster)
+    require([cluster.api.secret(name) for name in names] == secrets, "the upgrade changed or deleted a certificate")
     cluster.follow("helm test holdfast --logs")
     for pod in [*map(cluster.pod, (1, 2, 3)), *agents(cluster)]:
         found = cluster.follow(f"kubectl exec {pod.name} -- holdfast --version")

@@ -28,7 +28,7 @@ VALUES: Object = {
     "config": {"slot_bytes": "8MiB", "checkpoint_interval_bytes": "16MiB", "election_timeout_ms": 1000},
     "replacement": {"after": "2s"},
     "tls": {"clients": ["app"]},
-    "auth": {"enabled": True, "rootPasswordSecret": "root-password"},
+    "auth": {"rootPasswordSecret": "root-password"},
     "etcd": {"enabled": True},
     "zookeeper": {"enabled": True},
     "backup": {"enabled": True, "url": "file:///backups", "existingClaim": "backups", "keySecret": "backup-key", "every": "1s"},
@@ -66,6 +66,9 @@ def agents(cluster: Cluster) -> list[Pod]:
 
 def install(cluster: Cluster, chart: str) -> None:
     set_values(**yaml.safe_load(documented("storageClass: fast-ssd", "yaml")))
+    if chart != CHART:
+        # The previous chart has no authentication by default.
+        set_values(auth=VALUES["auth"] | {"enabled": True})
     BACKUP_VOLUME.create(cluster.api, None)
     cluster.follow(documented("kubectl create secret generic backup-key"))
     run("kubectl", "create", "secret", "generic", "root-password", "--from-literal=password=secret")

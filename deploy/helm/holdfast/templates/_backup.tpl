@@ -39,6 +39,8 @@ env:
   - {name: TMPDIR, value: /var/spool/holdfast}
   {{- if $backup.keySecret }}
   - {name: HOLDFAST_BACKUP_KEY_FILE, value: /etc/holdfast/backup/key}
+  {{- else if $backup.plaintext }}
+  - {name: HOLDFAST_BACKUP_PLAINTEXT, value: "true"}
   {{- end }}
   {{- with $backup.store.endpoint }}
   - {name: HOLDFAST_STORE_ENDPOINT, value: {{ quote . }}}

@@ -125,6 +125,23 @@ zookeeper: 2181
 {{- join " " $unknown -}}
 {{- end -}}
 
+{{/*
+Not empty if the release has authentication. With `auto`, a new cluster with TLS gets it, and an existing one stays as it is.
+`lookup` finds nothing under `helm template`, so every cluster is new there.
+*/}}
+{{- define "holdfast.hasAuth" -}}
+{{- if ne (toString .Values.auth.enabled) "auto" -}}
+{{- if .Values.auth.enabled }}true{{ end -}}
+{{- else if ne .Values.tls.mode "disabled" -}}
+{{- $name := include "holdfast.fullname" . -}}
+{{- $exists := lookup "v1" "Service" .Release.Namespace (printf "%s-nodes" $name) -}}
+{{- range untilStep 1 10 1 -}}
+{{- $exists = or $exists (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+{{- end -}}
+{{- if or (not $exists) (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-auth" $name)) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Rejects combinations of values that the schema cannot explain well. */}}
 {{- define "holdfast.validate" -}}
 {{- $statefulSet := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.fullname" .) -}}
@@ -161,14 +178,14 @@ zookeeper: 2181
 {{- fail (printf "%s.enabled needs TLS, but tls.mode is disabled; set %s.plaintext=true to serve this port without TLS" $api $api) -}}
 {{- end -}}
 {{- end -}}
-{{- if .Values.auth.enabled -}}
+{{- if include "holdfast.hasAuth" . -}}
 {{- fail "auth.enabled needs TLS, because clients send no credentials over plaintext connections; change tls.mode" -}}
 {{- end -}}
 {{- end -}}
-{{- if and (eq .Values.tls.mode "secret") .Values.auth.enabled -}}
+{{- if and (eq .Values.tls.mode "secret") (include "holdfast.hasAuth" .) -}}
 {{- range .Values.backup.enabled | ternary (list "root" "backup") (list "root") -}}
 {{- if not (get $.Values.tls.existingClientSecrets .) -}}
-{{- fail (printf "auth.enabled with tls.mode=secret needs tls.existingClientSecrets.%s, a secret with a certificate for that user" .) -}}
+{{- fail (printf "authentication with tls.mode=secret needs tls.existingClientSecrets.%s, a secret with a certificate for that user; with auth.enabled=false, every certificate has full access instead" .) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -194,6 +211,9 @@ zookeeper: 2181
 {{- end -}}
 {{- if and (or .Values.backup.enabled .Values.restore.enabled) (not .Values.backup.url) -}}
 {{- fail "backup.enabled and restore.enabled need backup.url, such as s3://bucket/prefix" -}}
+{{- end -}}
+{{- if and .Values.backup.enabled .Values.persistence.keySecret (not .Values.backup.keySecret) (not .Values.backup.plaintext) -}}
+{{- fail "persistence.keySecret encrypts the volumes, but the backups would be plaintext; set backup.keySecret, or backup.plaintext=true" -}}
 {{- end -}}
 {{- if and (hasPrefix "file:" .Values.backup.url) (not .Values.backup.existingClaim) -}}
 {{- fail "a file:// URL needs backup.existingClaim, because a pod's own files are lost with the pod" -}}

@@ -17,9 +17,9 @@ The mounts come last, so that the caller can append one.
 {{- end -}}
 
 {{/*
-A Job. Takes the root context, a name and the Job's spec.
-The spec of a Job is immutable, so its hash is part of the name: a change replaces the Job. Hooks would not do, because
-`helm install --wait` runs them only after the backup agent is ready, and the agent needs the user that a Job creates.
+A Job. Takes the root context, a name, the Job's annotations and its spec.
+The spec of a Job is immutable, so its hash is part of the name: a change replaces the Job. A Job that needs the cluster cannot be
+a hook: `helm install --wait` would run it only after the backup agent is ready, and the agent needs the user that a Job creates.
 */}}
 {{- define "holdfast.job" -}}
 {{- $spec := last . -}}
@@ -27,7 +27,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   {{- $suffix := printf "-%s-%s" (index . 1) (sha256sum $spec | trunc 8) }}
-  {{- include "holdfast.metadata" (dict "root" (first .) "suffix" $suffix "labels" (dict "app.kubernetes.io/component" (index . 1))) | nindent 2 }}
+  {{- include "holdfast.metadata" (dict "root" (first .) "suffix" $suffix "annotations" (index . 2) "labels" (dict "app.kubernetes.io/component" (index . 1))) | nindent 2 }}
 spec:
   {{- $spec | nindent 2 }}
 {{- end -}}

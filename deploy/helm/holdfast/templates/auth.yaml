@@ -42,6 +42,13 @@ template:
       {{- end }}
 {{- end -}}
 
-{{- if .Values.auth.enabled }}
-{{ include "holdfast.job" (list . "auth" (include "holdfast.authSpec" .)) }}
+{{- if include "holdfast.hasAuth" . }}
+{{ include "holdfast.job" (list . "auth" dict (include "holdfast.authSpec" .)) }}
+---
+# Records that the cluster has authentication, for `auth.enabled: auto`. Like the volumes, it outlives the release.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "holdfast.metadata" (dict "root" . "suffix" "-auth" "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
+data: {enabled: "true"}
 {{- end }}

@@ -26,7 +26,7 @@ spec:
       {{- with .Values.networkPolicy.clientsFrom }}
       {{- include "holdfast.allowedPeers" (list $ .) | nindent 6 }}
       {{- end }}
-    # Metrics contain no key, lock or user names. The kubelet's probes are always allowed.
+    # Metrics contain no key, lock or user names, and with TLS no names of logs. The kubelet's probes are always allowed.
     - ports:
         - port: metrics
       {{- with .Values.networkPolicy.metricsFrom }}

@@ -47,5 +47,5 @@ template:
 {{- end -}}
 
 {{- if .Values.restore.enabled }}
-{{ include "holdfast.job" (list . "restore" (include "holdfast.restoreSpec" .)) }}
+{{ include "holdfast.job" (list . "restore" dict (include "holdfast.restoreSpec" .)) }}
 {{- end }}

@@ -7,7 +7,7 @@
 {{- $jwt := .Values.auth.jwt | default dict -}}
 {{- $fetchesKeys := ($jwt.kubernetesKeys | default dict).enabled -}}
 {{- $hasJwt := or $jwt.keysConfigMap $fetchesKeys -}}
-{{- if and $hasJwt (not .Values.auth.enabled) -}}
+{{- if and $hasJwt (not (include "holdfast.hasAuth" .)) -}}
 {{- fail "auth.jwt needs auth.enabled, because a JWT must name a user" -}}
 {{- end -}}
 {{- if and $jwt.keysConfigMap $fetchesKeys -}}
@@ -109,7 +109,7 @@ spec:
             {{- with include "holdfast.memoryMax" . }}
             - {name: HOLDFAST_MEMORY_MAX, value: {{ . }}}
             {{- end }}
-            {{- if .Values.auth.enabled }}
+            {{- if include "holdfast.hasAuth" . }}
             # A new cluster has no users. It admits only root until the Job has enabled authentication.
             - {name: HOLDFAST_INITIAL_ADMIN, value: root}
             {{- end }}
