@@ -64,7 +64,7 @@ impl Loaded {
     /// A setting's value, written as on the command line. Returns `None` for an unset setting whose
     /// default is only a description, such as "disabled".
     fn value_text(&self, setting: &Setting) -> Option<String> {
-        let given = self.given.get(setting.flag).map(|given| given.value.clone());
+        let given = self.given.get(setting.flag).map(|given| setting.displayed(&given.value));
         given.or_else(|| default_value_text(&self.config, setting.flag))
     }
 
@@ -90,7 +90,9 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "advertise" => config.advertise.clone(),
         "data" => config.data.to_str()?.to_owned(),
         "io" => config.io.to_string(),
-        "zookeeper-sasl-superuser" => zookeeper.sasl_superuser.clone()?,
+        "zookeeper-sasl-superuser" => {
+            zookeeper.sasl_superuser.as_deref().unwrap_or("none").to_owned()
+        }
         "value-bytes-max" => size(config.value_bytes_max as u64),
         "checkpoint-interval-bytes" => size(config.checkpoint_interval_bytes),
         "slot-bytes" => size(config.slot_bytes),
@@ -250,6 +252,7 @@ mod tests {
             "jwt_audience",
             "jwt_user_claim",
             "jwt_user_prefix",
+            "jwt_password_users",
             "jwt_unverified_email",
             "jwt_etcd_tokens",
             "etcd_listen",
