@@ -348,7 +348,9 @@ fn truncated_or_extended_body_is_rejected() {
     for (name, message) in samples::all() {
         let wire = message.encode();
         let (kind, body) = (wire[12], &wire[frame::HEADER_BYTES..]);
-        for cut in 0..body.len() {
+        // An extension is optional, so a body may end before its 14 bytes.
+        let without_extension = (name == "error_last_position").then(|| body.len() - 14);
+        for cut in (0..body.len()).filter(|cut| Some(*cut) != without_extension) {
             let decoded = message.decode_like(kind, Bytes::copy_from_slice(&body[..cut]));
             assert!(decoded.is_err(), "{name} cut to {cut} bytes gave {decoded:?}");
         }
@@ -367,7 +369,7 @@ fn truncated_or_extended_body_is_rejected() {
 #[test]
 fn unknown_extensions_of_hello_welcome_and_error_are_ignored() {
     let mut extensions = BytesMut::new();
-    for (tag, extension) in [(1, &b"new"[..]), (0xffff, b"")] {
+    for (tag, extension) in [(9, &b"new"[..]), (0xffff, b"")] {
         extensions.put_u16_le(tag);
         extensions.put_u32_le(u32::try_from(extension.len()).unwrap());
         extensions.put_slice(extension);
@@ -677,19 +679,19 @@ fn oversized_session_label_is_rejected() {
 #[test]
 fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
-    assert_eq!(code(&Hello::new("c")), Ok(10));
-    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(10));
-    for version_max in 1..=10 {
+    assert_eq!(code(&Hello::new("c")), Ok(11));
+    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(11));
+    for version_max in 1..=11 {
         assert_eq!(code(&Hello { version_max, ..Hello::new("c") }), Ok(version_max));
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };
     assert_eq!(code(&other), Err(ErrorCode::WrongCluster));
-    for (version_min, version_max) in [(11, 12), (0, 0), (2, 1)] {
+    for (version_min, version_max) in [(12, 13), (0, 0), (2, 1)] {
         let foreign = Hello { version_min, version_max, ..Hello::new("c") };
         assert_eq!(code(&foreign), Err(ErrorCode::UnsupportedVersion));
     }
-    let wide = Hello { version_min: 1, version_max: 11, ..Hello::new("c") };
-    assert_eq!(code(&wide), Ok(10));
+    let wide = Hello { version_min: 1, version_max: 12, ..Hello::new("c") };
+    assert_eq!(code(&wide), Ok(11));
 }
 
 #[test]
