@@ -17,6 +17,8 @@ use super::{STABLE, nodes, one_node, run};
 
 mod contents;
 mod logs;
+mod named_logs;
+mod set;
 
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)

@@ -272,6 +272,11 @@ fn data_directories_of_09089c1c_keep_etcd_keys_leases_and_znodes() {
 }
 
 #[test]
+fn data_directories_of_ae369e1f_keep_etcd_keys_leases_and_znodes() {
+    check_data_directories("ae369e1f");
+}
+
+#[test]
 fn backup_and_encrypted_archive_of_2b420b19_restore_etcd_keys_leases_and_znodes() {
     check_backup_and_archive("2b420b19");
 }
@@ -287,6 +292,11 @@ fn backup_and_encrypted_archive_of_09089c1c_restore_etcd_keys_leases_and_znodes(
 }
 
 #[test]
+fn backup_and_encrypted_archive_of_ae369e1f_restore_etcd_keys_leases_and_znodes() {
+    check_backup_and_archive("ae369e1f");
+}
+
+#[test]
 fn data_directories_of_da75c5be_keep_quotas_and_priorities() {
     check_plain_settings("da75c5be");
 }
@@ -294,6 +304,11 @@ fn data_directories_of_da75c5be_keep_quotas_and_priorities() {
 #[test]
 fn data_directories_of_09089c1c_keep_quotas_and_priorities() {
     check_plain_settings("09089c1c");
+}
+
+#[test]
+fn data_directories_of_ae369e1f_keep_quotas_and_priorities() {
+    check_plain_settings("ae369e1f");
 }
 
 #[test]
@@ -307,6 +322,11 @@ fn encrypted_directory_of_09089c1c_opens_only_with_its_key() {
 }
 
 #[test]
+fn encrypted_directory_of_ae369e1f_opens_only_with_its_key() {
+    check_encrypted_settings("ae369e1f");
+}
+
+#[test]
 fn backup_of_da75c5be_restores_quotas() {
     check_restored_settings("da75c5be");
 }
@@ -314,4 +334,9 @@ fn backup_of_da75c5be_restores_quotas() {
 #[test]
 fn backup_of_09089c1c_restores_quotas() {
     check_restored_settings("09089c1c");
+}
+
+#[test]
+fn backup_of_ae369e1f_restores_quotas() {
+    check_restored_settings("ae369e1f");
 }

@@ -76,6 +76,11 @@ fn data_directories_of_09089c1c_open_with_all_their_contents() {
 }
 
 #[test]
+fn data_directories_of_ae369e1f_open_with_all_their_contents() {
+    check_data_directories("ae369e1f");
+}
+
+#[test]
 fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
     check_backup("9c3d1a1");
 }
@@ -93,6 +98,11 @@ fn backup_of_da75c5be_restores_keys_expiry_times_and_users() {
 #[test]
 fn backup_of_09089c1c_restores_keys_expiry_times_and_users() {
     check_backup("09089c1c");
+}
+
+#[test]
+fn backup_of_ae369e1f_restores_keys_expiry_times_and_users() {
+    check_backup("ae369e1f");
 }
 
 fn check_data_directories(commit: &str) {

@@ -1,40 +1,24 @@
-//! Opens the records and the history on disk that release 0.1.5 (commit 09089c1c) has written, and
-//! checks them against `tests/golden/09089c1c/logs/contents.json`.
+//! Opens the records and the history on disk that releases from 0.1.5 (commit 09089c1c) on have
+//! written, and checks them against `tests/golden/COMMIT/logs/contents.json`.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::symlink;
-use std::path::Path;
 
 use client::{Client, Consistency, ErrorCode, KeyRange, Scan};
 use data_encoding::HEXLOWER;
-use kit::cluster::{Cluster, Layout};
+use kit::cluster::Cluster;
 use protocol::{Event, Request, Response, Watch, record_key};
 use serde::Deserialize;
-use tempfile::TempDir;
 use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 
-use super::contents::{Key, keys, short_digest, stdout};
-use super::{golden, unpack};
-use crate::processes::{STABLE, nodes, run};
+use super::contents::{Key, keys, short_digest};
+use super::set::{BACKUPS, Set};
+use crate::processes::run;
 
 /// A change: its revision, time in milliseconds and key, and for a put the value's digest, the
 /// create revision and the version.
 type Change = (u64, u64, String, Option<String>, Option<u64>, Option<u64>);
-
-/// Unknown fields are errors, so that nothing in the file goes unchecked.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Contents {
-    #[serde(rename = "about")]
-    _about: String,
-    flags: Vec<String>,
-    data_test_key: String,
-    plain: Sample,
-    encrypted: Sample,
-}
 
 /// The expected contents of one cluster.
 #[derive(Deserialize)]
@@ -67,29 +51,55 @@ struct State {
 
 #[test]
 fn data_directories_of_09089c1c_keep_records_and_the_feed() {
-    let Some((dir, contents)) = unpacked() else { return };
-    let layout = nodes(3).flags(&contents.flags).flags(STABLE);
-    run(contents.plain.check_directories(&dir.path().join("plain"), layout));
+    check_data_directories("09089c1c");
+}
+
+#[test]
+fn data_directories_of_ae369e1f_keep_records_and_the_feed() {
+    check_data_directories("ae369e1f");
 }
 
 #[test]
 fn encrypted_directory_of_09089c1c_keeps_records_and_the_feed() {
-    let Some((dir, contents)) = unpacked() else { return };
-    let key = dir.path().join("key");
-    fs::write(&key, &contents.data_test_key).unwrap();
-    let layout = nodes(1).flags(&contents.flags).flags(["--data-key-file", key.to_str().unwrap()]);
-    run(contents.encrypted.check_directories(&dir.path().join("encrypted"), layout));
+    check_encrypted_directory("09089c1c");
+}
+
+#[test]
+fn encrypted_directory_of_ae369e1f_keeps_records_and_the_feed() {
+    check_encrypted_directory("ae369e1f");
 }
 
 #[test]
 fn backup_and_archive_of_09089c1c_restore_records() {
-    let Some((dir, Contents { flags, plain, .. })) = unpacked() else { return };
+    check_backup_and_archive("09089c1c");
+}
+
+#[test]
+fn backup_and_archive_of_ae369e1f_restore_records() {
+    check_backup_and_archive("ae369e1f");
+}
+
+fn check_data_directories(commit: &str) {
+    let Some(set) = Set::<Sample>::unpack(&format!("{commit}/logs")) else { return };
     run(async {
-        for source in ["plain/backup.hfb", "plain/archive"] {
-            let (cluster, path) = (Cluster::start(nodes(1).flags(&flags)), dir.path().join(source));
-            cluster.leader().await;
-            // The files were written on a machine whose clock may have been later than this one's.
-            stdout(&cluster, &["backup", "restore", path.to_str().unwrap(), "--skip-clock-check"]);
+        let (cluster, sample) = set.start_plain().await;
+        sample.check_nodes(&cluster).await;
+    });
+}
+
+fn check_encrypted_directory(commit: &str) {
+    let Some(set) = Set::<Sample>::unpack(&format!("{commit}/logs")) else { return };
+    run(async {
+        let (cluster, sample) = set.start_encrypted().await;
+        sample.check_nodes(&cluster).await;
+    });
+}
+
+fn check_backup_and_archive(commit: &str) {
+    let Some(set) = Set::<Sample>::unpack(&format!("{commit}/logs")) else { return };
+    run(async {
+        for source in BACKUPS {
+            let (cluster, plain) = set.restore(source).await;
             let client = cluster.client();
             let restored = keys(&client, &cluster.endpoint(1), 0).await;
             plain.check_records(&restored);
@@ -103,22 +113,9 @@ fn backup_and_archive_of_09089c1c_restore_records() {
     });
 }
 
-/// Returns `None` if the test must be skipped.
-fn unpacked() -> Option<(TempDir, Contents)> {
-    let (dir, set) = (kit::scratch::dir(), golden("09089c1c/logs"));
-    unpack(&set.join("data.tar.xz"), dir.path())?;
-    Some((dir, serde_json::from_slice(&fs::read(set.join("contents.json")).unwrap()).unwrap()))
-}
-
 impl Sample {
-    /// Starts a cluster on the data directories in `dir`, and checks each node's own state.
-    async fn check_directories(&self, dir: &Path, layout: Layout) {
-        let mut cluster = Cluster::new(layout);
-        for id in cluster.ids() {
-            symlink(dir.join(id.to_string()), cluster.data(id)).unwrap();
-        }
-        cluster.start_all();
-        cluster.leader().await;
+    /// Checks each node's own state.
+    async fn check_nodes(&self, cluster: &Cluster) {
         let client = cluster.client();
         assert_eq!(client.count(0, KeyRange::all()).await.unwrap().revision, self.revision);
         let readers = client.readers().await.unwrap();
