@@ -32,6 +32,18 @@ fn rebuilt_node_with_a_forced_vote_never_serves_an_empty_store() {
     run_until_timeout(|| node.client(&["get", "city"]), &["no leader is known"]);
 }
 
+/// Regression test: `rebuild` only warned that no other node had the data, and then reset the node.
+#[test]
+fn rebuild_refuses_to_reset_what_may_be_the_last_copy() {
+    let mut node = Node::start();
+    node.put("city", "Berlin");
+    node.stop();
+    let mut rebuild = node.client(&["member", "rebuild", "--yes", "--timeout", "100ms"]);
+    run(rebuild.arg(node.directory())).expect(1, &["only intact copy", "is unchanged", "--force"]);
+    node.start_again();
+    assert_eq!(node.text(&["get", "city"]).trim(), "Berlin");
+}
+
 /// The user and group of a node that does not run as root.
 const OWNER: u32 = 4242;
 

@@ -1,7 +1,7 @@
 //! `member rebuild` and `member force-vote`, which modify the data directory of a stopped node.
 
 use std::fmt::Display;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use ctl::connect::{ConnectArgs, block_on};
@@ -38,13 +38,12 @@ node has caught up and `holdfast status` reports no corruption. If the disk has 
 second log, the command changes nothing: free disk space, or add --force, which lets the node \
 delete the old log.
 
-The command first queries the nodes at --endpoints and their peers, and warns if none of them is \
-known to have a complete, intact copy of the data.
+The command first queries the nodes at --endpoints and their peers, and changes nothing unless one \
+of them is known to have a complete, intact copy of the data.
 
 The node cannot vote until it has caught up, because it has lost its record of earlier votes and \
-acknowledged entries. Never rebuild a majority of the members at the same time. A two-member \
-cluster cannot elect a leader without both votes: in that case add --force, then run `holdfast \
-member force-vote`.";
+acknowledged entries. A two-member cluster cannot elect a leader without both votes: in that case \
+add --force, then run `holdfast member force-vote`.";
 
 const FORCE_VOTE_ABOUT: &str = "\
 Allow a stopped node to vote before it has recovered (can lose writes).
@@ -107,7 +106,7 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     args.owner.act_as_owner(&args.dir)?;
     let (meta, charter) = read_membership(&args.dir)?;
     if !args.force {
-        warn_if_no_intact_copy(args, meta.node, charter.founding.cluster_id().0)?;
+        require_intact_copy(args, meta.node, charter.founding.cluster_id().0)?;
     }
     let (log_id, doubt) =
         (u128::from_le_bytes(random_bytes()?), u64::from_le_bytes(random_bytes()?) | 1);
@@ -157,33 +156,33 @@ fn preserve(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     ))
 }
 
-/// Warns unless another node is known to have a complete, intact copy of the data.
-fn warn_if_no_intact_copy(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(), Failure> {
+/// Fails unless another node is known to have a complete, intact copy of the data.
+fn require_intact_copy(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(), Failure> {
     let until = Instant::now() + args.connect.timeout;
     let verdict = block_on(async {
         Ok(peer_check::check(&args.connect.cluster()?, node, cluster_id, until).await)
     })?;
-    let why = match verdict {
+    let (why, remedy) = match verdict {
         Verdict::Safe(_) => return Ok(()),
-        Verdict::NoResponse => {
-            "no other node of this cluster is reachable; pass their addresses with \
-             --endpoints, or skip this check with --force"
-                .to_owned()
-        }
-        Verdict::NoLeader => {
-            format!("the other nodes have no leader, and may need the data of node {node}")
-        }
+        Verdict::NoResponse => (
+            "no other node of this cluster is reachable".to_owned(),
+            "pass the addresses of the other members with --endpoints",
+        ),
+        Verdict::NoLeader => (
+            "the other nodes have no leader".to_owned(),
+            "start the other members, and wait until `holdfast status` shows a leader",
+        ),
         Verdict::Corrupt(nodes) => {
             let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            format!(
-                "node {} reports corruption, and node {node} may have the only intact copy",
-                nodes.join(", ")
-            )
+            let why = format!("node {} reports corruption", nodes.join(", "));
+            (why, "wait until `holdfast status` shows a caught-up node without corruption")
         }
     };
-    // A failed write to stderr cannot be reported anywhere.
-    writeln!(std::io::stderr().lock(), "warning: {why}").ok();
-    Ok(())
+    let dir = args.dir.display();
+    Err(Failure::failed(format!(
+        "{why}, so node {node} may have the only intact copy of the data; {dir} is unchanged"
+    ))
+    .hint(format!("{remedy}; --force skips this check")))
 }
 
 pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
