@@ -5,16 +5,15 @@
 
 use std::env;
 
-use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use objects::Store;
 use state::{CLOCK_TOLERANCE_MS, CounterSource, RESERVED_KEYS};
 
 use crate::catalog::{Catalog, ChangeFile, Plan, Point, Span, folder};
-use crate::fold::{Excluded, Fold, Workspace};
+use crate::fold::{Fold, Workspace};
 use crate::format::changes::Entry;
-use crate::format::{Header, Record, Totals, Writer};
+use crate::format::{Header, Omissions, Record, Totals, Writer};
 use crate::offsets::{Offset, cluster_times};
 use crate::point::{WallTime, Wanted, format_time};
 use crate::progress::Progress;
@@ -53,7 +52,7 @@ pub(crate) struct Folded {
     pub(crate) totals: Totals,
     /// How many of the keys store users and roles.
     pub(crate) reserved_keys: u64,
-    pub(crate) excluded: Excluded,
+    pub(crate) omissions: Omissions,
     /// How far the cluster is known to have come, which may be after the backup.
     pub(crate) reached: CounterSource,
 }
@@ -119,7 +118,7 @@ impl Archive {
         Archive { stored, catalog, workspace, damage: Vec::new() }
     }
 
-    /// Folds the wanted state, and tells the user which revision it is and what it lacks.
+    /// Folds the wanted state, and tells the user which revision it is.
     pub(crate) fn fold_and_report(&mut self, wanted: Wanted) -> Result<Folded, Failure> {
         let folded = self.fold(wanted, Some(&Progress::new("read", None)))?;
         for problem in &self.damage {
@@ -127,9 +126,6 @@ impl Archive {
         }
         let point = Point { revision: folded.header.revision, time_ms: folded.header.created_ms };
         notice(&format!("using {point} of cluster {}", folder(self.stored.cluster)));
-        for prefix in &folded.excluded.0 {
-            notice(&format!("note: the archive excludes the prefix `{}`", escaped(prefix)));
-        }
         Ok(folded)
     }
 
@@ -251,7 +247,9 @@ impl Archive {
         let cannot_write = |error| scratch.failure(&error);
         let mut fold = Fold::start(&self.stored, plan, &self.workspace, progress)?;
         let mut file = scratch.create().map_err(cannot_write)?;
-        let mut writer = Writer::begin(&mut file, &fold.header).map_err(cannot_write)?;
+        let omissions = Omissions { is_partial: false, excluded: fold.excluded.clone() };
+        let mut writer =
+            Writer::begin(&mut file, &fold.header, &omissions).map_err(cannot_write)?;
         let mut reserved_keys = 0;
         while let Some(record) = fold.next()? {
             reserved_keys +=
@@ -266,10 +264,10 @@ impl Archive {
         }
         let totals = writer.finish().map_err(cannot_write)?;
         let file = file.finish().map_err(cannot_write)?;
-        let Fold { header, excluded, .. } = fold;
+        let header = fold.header;
         let highest = self.catalog.highest_revision().unwrap_or(0).max(header.token);
         let reached = CounterSource { highest, time_ms: self.catalog.newest_ms() };
-        Ok(Folded { file, header, totals, reserved_keys, excluded, reached })
+        Ok(Folded { file, header, totals, reserved_keys, omissions, reached })
     }
 
     /// Explains why no span contains the wanted point, and names the nearest restorable points.

@@ -36,6 +36,7 @@ use self::shared::State;
 use self::supervisor::Supervisor;
 use crate::catalog::FOREVER_MS;
 use crate::format::changes::EXCLUDED_MAX;
+use crate::plaintext::PlaintextArgs;
 use crate::source::BACKUP_SUFFIX;
 use crate::store::StoreArgs;
 
@@ -113,6 +114,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOST:PORT", value_parser = address_arg)]
     http: Vec<String>,
     #[command(flatten)]
+    plaintext: PlaintextArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
     store: StoreArgs,
@@ -148,7 +151,9 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             }
         }
         let (connect, client) = (args.connect.clone(), args.connect.cluster()?.client);
-        Supervisor { connect, client, store, settings, state }.run().await?;
+        Supervisor { connect, client, store, settings, state, plaintext: args.plaintext }
+            .run()
+            .await?;
         tracing::info!("stopped");
         Ok(Exit::Done)
     })

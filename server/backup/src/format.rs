@@ -1,4 +1,4 @@
-//! The backup file format: a header, blocks of sorted records, and a trailer.
+//! The backup file format: a header, any omissions, blocks of sorted records, and a trailer.
 //! `docs/internals/backup-format.md` specifies the layout.
 //!
 //! The reader treats the file as untrusted: every part has a checksum, and the trailer records the
@@ -13,6 +13,7 @@ use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use state::{CounterSource, LOG_KEYS, LogRecord};
 
 use self::block::{BlockReader, write_block};
+pub(crate) use self::omissions::Omissions;
 use self::record::RECORD_HEADER_BYTES_MAX;
 pub use self::record::{KeyRecord, LeaseRecord};
 pub(crate) use self::record::{LEASE_SPACE, Record, ZNODE_SPACE};
@@ -20,14 +21,17 @@ pub(crate) use self::tree::{AclRecord, ZnodeRecord};
 
 mod block;
 pub(crate) mod changes;
+mod omissions;
 mod record;
 mod tree;
 
 const MAGIC: [u8; 8] = *b"hfbackup";
 /// Bytes 16 to 19 of an etcd snapshot, which is a bbolt database.
 const ETCD_SNAPSHOT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-/// The newest format version. Only a backup with a znode tree has it.
-const VERSION: u32 = 3;
+/// The newest format version. Only a backup with omissions has it.
+const VERSION: u32 = 4;
+/// The format version of a complete backup with a znode tree.
+const VERSION_WITH_TREE: u32 = 3;
 /// The format version of a backup without a znode tree, which older releases can read.
 const VERSION_WITHOUT_TREE: u32 = 2;
 const HEADER_BYTES: usize = 56;
@@ -50,7 +54,7 @@ pub(crate) struct Header {
     pub(crate) token: u64,
     /// When the backup started, in milliseconds since the Unix epoch.
     pub(crate) created_ms: u64,
-    /// Whether the backup has a znode tree. The format version stores this.
+    /// Whether the backup has a znode tree.
     pub(crate) has_tree: bool,
 }
 
@@ -96,7 +100,7 @@ impl Totals {
             let decoded = LogRecord::decode(&record.key, &record.value);
             self.logs += u64::from(matches!(
                 decoded,
-                Some((_, LogRecord::Head { is_restoring: false, .. }))
+                Some((_, LogRecord::Head { is_restoring: false, is_deleted: false, .. }))
             ));
         }
     }
@@ -151,8 +155,17 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(crate) fn begin(mut to: W, header: &Header) -> io::Result<Writer<W>> {
-        let version = if header.has_tree { VERSION } else { VERSION_WITHOUT_TREE };
+    /// Begins a backup, in the oldest format version that can describe it.
+    pub(crate) fn begin(
+        mut to: W,
+        header: &Header,
+        omissions: &Omissions,
+    ) -> io::Result<Writer<W>> {
+        let version = match (omissions.is_empty(), header.has_tree) {
+            (false, _) => VERSION,
+            (true, true) => VERSION_WITH_TREE,
+            (true, false) => VERSION_WITHOUT_TREE,
+        };
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.put_slice(&MAGIC);
         bytes.put_u32_le(version);
@@ -162,6 +175,13 @@ impl<W: Write> Writer<W> {
         bytes.put_u64_le(header.created_ms);
         bytes.put_u32_le(crc32fast::hash(&bytes));
         to.write_all(&bytes)?;
+        if version == VERSION {
+            let block = omissions.encode(header.has_tree);
+            if block.len() > BLOCK_BYTES_MAX {
+                return Err(io::Error::other("the excluded prefixes exceed 8 MiB"));
+            }
+            write_block(&mut to, 1, &block)?;
+        }
         Ok(Writer { to, version, records: Vec::new(), count: 0, totals: Totals::default() })
     }
 
@@ -209,6 +229,7 @@ pub(crate) struct Reader<R> {
     from: BlockReader<R>,
     version: u32,
     header: Header,
+    omissions: Omissions,
     totals: Totals,
     /// The position of the last record.
     last: (u8, Bytes),
@@ -218,15 +239,22 @@ pub(crate) struct Reader<R> {
 
 impl<R: Read> Reader<R> {
     pub(crate) fn open(from: R) -> Result<Reader<R>, BackupError> {
-        let (header, totals, last, acls) = Default::default();
+        let (header, omissions, totals, last, acls) = Default::default();
         let from = BlockReader::new(from);
-        let mut reader = Reader { from, version: VERSION, header, totals, last, acls };
+        let mut reader = Reader { from, version: VERSION, header, omissions, totals, last, acls };
         reader.header = reader.read_header()?;
+        if reader.version == VERSION {
+            (reader.omissions, reader.header.has_tree) = reader.read_omissions()?;
+        }
         Ok(reader)
     }
 
     pub(crate) fn header(&self) -> &Header {
         &self.header
+    }
+
+    pub(crate) fn omissions(&self) -> &Omissions {
+        &self.omissions
     }
 
     /// Returns the records of the next block; a block has at least one record. At the end of the
@@ -268,8 +296,15 @@ impl<R: Read> Reader<R> {
             revision: fields.get_u64_le(),
             token: fields.get_u64_le(),
             created_ms: fields.get_u64_le(),
-            has_tree: self.version > VERSION_WITHOUT_TREE,
+            has_tree: self.version == VERSION_WITH_TREE,
         })
+    }
+
+    fn read_omissions(&mut self) -> Result<(Omissions, bool), BackupError> {
+        let at = self.from.offset();
+        let (count, payload) = self.from.block(BLOCK_BYTES_MAX)?;
+        let decoded = Omissions::decode(payload.into()).filter(|_| count == 1);
+        decoded.ok_or(BackupError::Corrupt { at, problem: "has a malformed list of omissions" })
     }
 
     /// Decodes the records of one block. Returns `None` if the block is malformed. A valid block

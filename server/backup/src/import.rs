@@ -20,16 +20,15 @@ use protocol::{
     BulkRequest, ErrorCode, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep, LeaseStatus,
     Quota,
 };
-use state::{ImportMarker, RESERVED_KEYS};
+use state::ImportMarker;
 
 pub use self::marker::Unfinished;
 pub(crate) use self::marker::{AGENT_LOCKS, marker_key};
 use self::tree::TreeBatch;
-pub(crate) use self::tree::encoded_bytes_max;
 pub use self::tree::znode_problem;
 use crate::format::{KeyRecord, LeaseRecord};
 use crate::interrupt::{Interrupts, Stage};
-use crate::positions::CopiedPositions;
+use crate::positions::{CopiedPositions, PositionArgs};
 use crate::{RETRY_TIMEOUT, logs, reserved};
 
 mod marker;
@@ -44,6 +43,10 @@ const LEASES_PER_CALL: usize = 256;
 const QUOTAS_PER_CALL: usize = 256;
 /// The bit of an import ID that is set for [`ImportScope::Tree`].
 const TREE_BIT: u64 = 1 << 63;
+/// The bit of an import ID that is set if the data needs no authentication.
+const OPEN_BIT: u64 = 1 << 62;
+/// The bits of an import ID that identify the import.
+const ID_BITS: u64 = (1 << 53) - 1;
 
 /// The [step](ctl::steps) that a failure names once the cluster has the import marker.
 const WRITING_STEP: &str = "writing to the cluster began";
@@ -63,8 +66,10 @@ pub struct ImportTarget {
     client: Client,
     bulk: BulkClient,
     value_bytes_max: usize,
-    /// The ID of the next import, without [`TREE_BIT`].
+    /// The ID of the next import, without [`TREE_BIT`] and [`OPEN_BIT`].
     id: u64,
+    /// Whether the data of the next import is known to need no authentication.
+    is_open: bool,
 }
 
 /// An import that has begun.
@@ -93,14 +98,26 @@ impl ImportTarget {
         let id = support::random::random().map(u64::from_le_bytes).map_err(|error| {
             Failure::failed(format!("the system's random number generator failed: {error}"))
         })?;
-        let (client, id) = (client.with_timeout(timeout), id & !TREE_BIT);
-        Ok(ImportTarget { client, bulk, value_bytes_max, id })
+        let (client, id) = (client.with_timeout(timeout), id & ID_BITS);
+        Ok(ImportTarget { client, bulk, value_bytes_max, id, is_open: false })
     }
 
     /// Names the import after the session through which the caller writes keys, so that a command
     /// that replaces the import can close that session.
     pub(crate) fn written_by(self, session: &Session) -> ImportTarget {
         ImportTarget { id: session.id(), ..self }
+    }
+
+    /// States whether the next import leaves authentication as it is. Only then may `import clear`
+    /// serve a part of its data without authentication.
+    #[must_use]
+    pub fn for_open_data(self, is_open: bool) -> ImportTarget {
+        ImportTarget { is_open, ..self }
+    }
+
+    /// Returns whether the cluster's clients must authenticate.
+    pub async fn requires_authentication(&self) -> Result<bool, Failure> {
+        Ok(reserved::is_authentication_enabled(&self.client).await?)
     }
 
     /// The cluster's size limit for values, in bytes.
@@ -113,14 +130,14 @@ impl ImportTarget {
         Ok(logs::count_logs(&self.client).await?)
     }
 
-    /// Counts the keys, including those that store logs, but not those of users and roles.
+    /// Counts the keys, except those that store logs, users and roles.
     pub async fn count_keys(&self) -> Result<u64, Failure> {
-        Ok(self.client.count(0, application_keys()).await?.count)
+        Ok(self.client.count(0, KeyRange::all()).await?.count)
     }
 
-    /// Lists the keys, except those that store users and roles, without their values.
+    /// Lists the keys, except those that store logs, users and roles, without their values.
     pub fn list_keys(&self) -> Pages {
-        self.client.pages(Scan { keys_only: true, ..Scan::new(application_keys()) })
+        self.client.pages(Scan { keys_only: true, ..Scan::new(KeyRange::all()) })
     }
 
     /// Reads the keys that store the cluster's users and roles.
@@ -172,7 +189,7 @@ impl ImportTarget {
         let target = &mut importer.target;
         target.release_locks().await?;
         logs::delete_all(&target.client).await?;
-        target.client.delete_range(application_keys()).await?;
+        target.client.delete_range(KeyRange::all()).await?;
         for leases in target.live_leases().await?.chunks(LEASES_PER_CALL) {
             let revoke = |lease: &LeaseStatus| BulkRequest::RevokeLease { id: lease.id };
             target.bulk.call_all(&leases.iter().map(revoke).collect::<Vec<_>>()).await?;
@@ -188,6 +205,7 @@ impl Importer {
             ImportScope::Keys => target.id,
             ImportScope::Tree => target.id | TREE_BIT,
         };
+        let import = if target.is_open { import | OPEN_BIT } else { import };
         let marker = ImportMarker { import, sequence: ImportMarker::BLOCKING };
         let ((batch, tree, leased, positions), interrupts) =
             (Default::default(), interrupts.clone());
@@ -288,27 +306,25 @@ impl Importer {
         self.flush().await
     }
 
-    /// Sets quotas. Only warns if the cluster's release has none, because the data is complete.
+    /// Sets quotas.
     pub async fn set_quotas(&mut self, quotas: &[Quota]) -> Result<(), Failure> {
         self.flush().await?;
         for chunk in quotas.chunks(QUOTAS_PER_CALL) {
             let requests: Vec<_> = chunk.iter().cloned().map(BulkRequest::SetQuota).collect();
-            match self.target.bulk.call_all(&requests).await {
-                Err(error) if error.code() == ErrorCode::UpgradePending => {
-                    warn_of_omitted_quotas(quotas);
-                    break;
-                }
-                set => drop(set?),
-            }
+            self.target.bulk.call_all(&requests).await?;
         }
         Ok(())
     }
 
     /// Writes the reserved keys that store users and roles, marks the import as finished, and
     /// returns the cluster's revision. This may enable authentication, which locks the client out.
-    pub async fn finish(mut self, reserved_keys: &[KeyRecord]) -> Result<u64, Failure> {
+    pub async fn finish(
+        mut self,
+        reserved_keys: &[KeyRecord],
+        positions: PositionArgs,
+    ) -> Result<u64, Failure> {
         self.flush().await?;
-        self.positions.advance(&self.target.client, b"").await?;
+        self.positions.advance(&self.target.client, b"", positions).await?;
         let marker = Bytes::copy_from_slice(&self.marker.to_bytes());
         let is_ours = Condition::value(marker_key(), marker);
         let closing = vec![Operation::Require(is_ours), Operation::delete(marker_key())];
@@ -348,19 +364,6 @@ impl Importer {
 /// Creates a client that the nodes let through while an import is unfinished.
 pub(crate) fn importer_client(connect: &ConnectArgs) -> Result<Client, Failure> {
     Ok(connect.target()?.connect_as(ImportMarker::IMPORTER_NAME, connect.timeout)?.client)
-}
-
-/// Lists the quotas that a cluster could not store.
-pub(crate) fn warn_of_omitted_quotas(quotas: &[Quota]) {
-    for Quota { scope, .. } in quotas {
-        notice(&format!(
-            "warning: omitting the quota on {scope}; upgrade all nodes, and run `holdfast quota set`"
-        ));
-    }
-}
-
-fn application_keys() -> KeyRange {
-    KeyRange::between(Bytes::new(), RESERVED_KEYS)
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors are not specific to imports")]

@@ -10,17 +10,22 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use ctl::connect::escaped;
 use ctl::outcome::{Exit, Failure};
-use ctl::output::{Format, Output};
+use ctl::output::{Format, Output, notice};
 use serde_json::{Value, json};
 use support::text::counted;
 
 pub use self::counters::{CLOCK_HINT, CounterArgs};
-use self::format::{Header, Totals};
+pub use self::figures::NodeFigures;
+use self::format::{Header, Omissions, Totals};
 pub use self::format::{KeyRecord, LeaseRecord};
 pub use self::import::{ImportScope, ImportTarget, Importer, Unfinished, znode_problem};
 pub use self::interrupt::{Interrupts, with_restart_hint};
 pub use self::logs::count_logs;
+pub use self::plaintext::PlaintextArgs;
+pub use self::positions::PositionArgs;
+pub use self::preflight::KEY_MEMORY_BYTES;
 pub use self::progress::Progress;
 use self::source::Place;
 pub use self::target::Target;
@@ -31,6 +36,7 @@ mod catalog;
 mod cluster_clock;
 mod counters;
 mod deep;
+mod figures;
 mod fold;
 mod follow;
 mod format;
@@ -42,8 +48,10 @@ mod live;
 mod logs;
 mod make;
 mod offsets;
+mod plaintext;
 mod point;
 mod positions;
+mod preflight;
 mod progress;
 mod reserved;
 mod restore;
@@ -136,6 +144,7 @@ fn needs_archive(flags: &str, place: &Place) -> Failure {
 fn print_saved(
     format: Format,
     header: &Header,
+    omissions: &Omissions,
     totals: Totals,
     reserved_keys: u64,
 ) -> Result<Exit, Failure> {
@@ -145,13 +154,21 @@ fn print_saved(
             let counts = format_counts(totals, reserved_keys);
             output.line(&format!("saved {counts} at revision {}", header.revision))?
         }
-        Format::Json => output.json(&summary_json(header, totals))?,
+        Format::Json => output.json(&summary_json(header, omissions, totals))?,
     };
     Ok(Exit::Done)
 }
 
+/// Tells the user what a backup omits.
+fn note_omissions(omissions: &Omissions) {
+    for omission in omissions.describe() {
+        notice(&format!("note: {omission}"));
+    }
+}
+
 /// Summarizes a backup as JSON.
-fn summary_json(header: &Header, totals: Totals) -> Value {
+fn summary_json(header: &Header, omissions: &Omissions, totals: Totals) -> Value {
+    let excluded: Vec<_> = omissions.excluded.0.iter().map(|prefix| escaped(prefix)).collect();
     json!({
         "cluster": format!("{:032x}", header.cluster),
         "revision": header.revision,
@@ -162,6 +179,8 @@ fn summary_json(header: &Header, totals: Totals) -> Value {
         "bytes": totals.bytes,
         "leases": totals.leases,
         "znodes": totals.znodes,
+        "partial": omissions.is_partial,
+        "excluded": excluded,
     })
 }
 

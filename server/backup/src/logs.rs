@@ -3,25 +3,32 @@
 //! A backup holds a log as the keys in which the cluster stores it. No client may write those keys,
 //! so a restore decodes them with a [`LogDecoder`], and replays them with a [`LogRestorer`].
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use client::{Client, KeyRange};
-use ctl::connect::needs_upgrade;
+use ctl::connect::{escaped, needs_upgrade};
 use ctl::outcome::Failure;
 use ctl::timing::POLL_INTERVAL;
 use protocol::{ErrorCode, LogAction, LogStatus};
-use state::{LOG_KEYS, RESERVED_KEYS};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::decoder::{Head, LogDecoder, Part};
+pub(crate) use self::decoder::{LogDecoder, Part};
+pub(crate) use self::restorer::LogRestorer;
 use self::restorer::explain;
-pub(crate) use self::restorer::{LogRestorer, oversized_batch, warn_of_incomplete_log};
+pub(crate) use self::summary::{LogSummary, describe, stored_size};
+use crate::preflight::{PreflightArgs, nothing_restored, require_write};
 
 mod decoder;
 mod restorer;
+mod summary;
 
-/// The number of logs that are deleted concurrently.
-const DELETES_MAX: usize = 64;
+/// The number of logs that are deleted or checked concurrently.
+const CONCURRENT_LOGS: usize = 64;
+
+const MANAGE_HINT: &str = "restoring a log needs the permissions `read`, `write` and `manage` on \
+    its name; an administrator can add them with `holdfast role grant`";
 
 /// Lists the logs whose names are in `names`. A release without logs has none.
 pub(crate) async fn list(client: &Client, names: KeyRange) -> client::Result<Vec<LogStatus>> {
@@ -31,11 +38,6 @@ pub(crate) async fn list(client: &Client, names: KeyRange) -> client::Result<Vec
     }
 }
 
-/// Returns whether the cluster has a key in the range that stores logs.
-pub(crate) async fn has_log_keys(client: &Client) -> client::Result<bool> {
-    Ok(client.count(0, KeyRange::between(LOG_KEYS, RESERVED_KEYS)).await?.count > 0)
-}
-
 /// Counts the cluster's logs.
 pub async fn count_logs(client: &Client) -> client::Result<u64> {
     Ok(list(client, KeyRange::all()).await?.len() as u64)
@@ -43,7 +45,7 @@ pub async fn count_logs(client: &Client) -> client::Result<u64> {
 
 /// Deletes all logs.
 pub(crate) async fn delete_all(client: &Client) -> Result<(), Failure> {
-    for logs in list(client, KeyRange::all()).await?.chunks(DELETES_MAX) {
+    for logs in list(client, KeyRange::all()).await?.chunks(CONCURRENT_LOGS) {
         let mut deletes = JoinSet::new();
         for status in logs {
             let log = client.log(status.name.clone());
@@ -54,9 +56,38 @@ pub(crate) async fn delete_all(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails unless the cluster can store the log `name`. Changes nothing. Waits for the client's
-/// timeout, because a new cluster enables logs only after all its members have connected.
-pub(crate) async fn require_support(client: &Client, name: &Bytes) -> Result<(), Failure> {
+/// Fails unless the user accepts that a restore omits the unfinished log `name`.
+pub(crate) fn check_unfinished(name: &[u8], args: PreflightArgs) -> Result<(), Failure> {
+    args.check_incomplete(&format!(
+        "log `{}` is incomplete, because it was itself being restored when the backup was saved",
+        escaped(name)
+    ))
+}
+
+/// Fails unless the user may restore each of the logs `names`. Changes nothing.
+pub(crate) async fn require_permission(client: &Client, names: &[Bytes]) -> Result<(), Failure> {
+    for names in names.chunks(CONCURRENT_LOGS) {
+        let check = |name: &Bytes| {
+            let (client, name) = (client.clone(), name.clone());
+            async move {
+                require_support(&client, &name, client.timeout()).await?;
+                require_write(&client, KeyRange::key(name)).await
+            }
+        };
+        let checked = names.iter().map(check).collect::<JoinSet<_>>().join_all().await;
+        let checked = checked.into_iter().collect::<Result<(), Failure>>();
+        checked.map_err(|failure| failure.hint_if(ErrorCode::PermissionDenied, MANAGE_HINT))?;
+    }
+    Ok(())
+}
+
+/// Fails unless the user can manage the log `name`. Changes nothing. Retries for `wait`,
+/// because a new cluster enables logs only after all its members have connected.
+pub(crate) async fn require_support(
+    client: &Client,
+    name: &Bytes,
+    wait: Duration,
+) -> Result<(), Failure> {
     let (log, begun) = (client.log(name.clone()), Instant::now());
     loop {
         let Err(error) = log.write(vec![LogAction::Trim { before: 0 }]).await else {
@@ -66,10 +97,8 @@ pub(crate) async fn require_support(client: &Client, name: &Bytes) -> Result<(),
         if error.code() == ErrorCode::ConditionFailed {
             return Ok(());
         }
-        if error.code() != ErrorCode::UpgradePending || begun.elapsed() >= client.timeout() {
-            let failure = explain(name, error);
-            let message = format!("{}; nothing was restored", failure.message);
-            return Err(Failure { message, ..failure });
+        if error.code() != ErrorCode::UpgradePending || begun.elapsed() >= wait {
+            return Err(nothing_restored(explain(name, error)));
         }
         sleep(POLL_INTERVAL).await;
     }

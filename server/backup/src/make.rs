@@ -8,17 +8,17 @@ use objects::Location;
 
 use crate::archive::{ClusterArgs, Folded};
 use crate::point::PointArgs;
-use crate::print_saved;
 use crate::source::Place;
 use crate::store::StoreArgs;
 use crate::target::Target;
+use crate::{note_omissions, print_saved};
 
 const LONG_ABOUT: &str = "\
 Make a backup file from an archive, at any restorable time or revision.
 
 The command needs no cluster. It writes nothing before it has verified every object that it uses, \
 and needs temporary space in TMPDIR for about twice the size of the backup. With --key-file, the \
-new backup is encrypted too.";
+new backup is encrypted too. The backup records the prefixes that the archive excludes.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -51,7 +51,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let mut archive = args.cluster.open(&args.store.open(&args.archive)?)?;
-    let Folded { file, header, totals, reserved_keys, .. } =
+    let Folded { file, header, totals, reserved_keys, omissions, .. } =
         archive.fold_and_report(args.point.wanted())?;
     // Create the target only now, so that interrupting the fold leaves no temporary file behind.
     let mut target = Target::create(&args.file, args.force, &args.store)?;
@@ -59,8 +59,9 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     io::copy(&mut backup, &mut target).map_err(target.failure())?;
     let is_stream = !target.is_file();
     target.commit()?;
+    note_omissions(&omissions);
     if is_stream {
         return Ok(Exit::Done);
     }
-    print_saved(args.output.format, &header, totals, reserved_keys)
+    print_saved(args.output.format, &header, &omissions, totals, reserved_keys)
 }

@@ -6,14 +6,28 @@
 //! records may all be trimmed already. It restores an empty temporary log, which no watch of keys
 //! sees. A cluster without logs gets one append to a temporary prefix instead.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use client::{Client, KeyRange, Lifetime, Operation, Session};
 use ctl::connect::needs_upgrade;
 use ctl::outcome::Failure;
-use ctl::output::notice;
 use protocol::{ErrorCode, LogAction, SEQUENTIAL_DIGITS, is_log_name, record_key, record_position};
 use support::clock::Clock;
 
-use crate::RETRY_TIMEOUT;
+use crate::{RETRY_TIMEOUT, logs};
+
+const REUSE_HINT: &str = "correct the cause, or pass --allow-position-reuse if no reader remembers \
+    a position of the source";
+
+/// The `--allow-position-reuse` flag.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct PositionArgs {
+    /// Continue if the cluster cannot advance its positions past the source's; readers of the
+    /// source may then miss new records and messages
+    #[arg(long)]
+    allow_position_reuse: bool,
+}
 
 /// The highest positions that the source cluster of a copy had assigned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,17 +63,41 @@ impl CopiedPositions {
         self.revision = revision;
     }
 
+    /// Fails if [`CopiedPositions::advance`] would lack a permission. Changes nothing.
+    pub(crate) async fn check(
+        self,
+        client: &Client,
+        parent: &[u8],
+        args: PositionArgs,
+    ) -> Result<(), Failure> {
+        let Some(log) = temporary_log(parent).filter(|_| !args.allow_position_reuse) else {
+            return Ok(());
+        };
+        if self.revision_behind(client, parent).await?.is_none() {
+            return Ok(());
+        }
+        match logs::require_support(client, &log, Duration::ZERO).await {
+            Err(failure) if failure.code == Some(ErrorCode::PermissionDenied) => {
+                Err(failure.hint(format!(
+                    "this temporary log advances the positions past those of the backup's cluster, \
+                     and needs the permission `manage`; {REUSE_HINT}"
+                )))
+            }
+            // The restore does without a log, or meets the same error.
+            _ => Ok(()),
+        }
+    }
+
     /// Makes all later positions exceed the copied ones. Creates and deletes a log or two keys
     /// under `parent`, unless the revision, which positions exceed anyway, is high enough.
-    pub(crate) async fn advance(self, client: &Client, parent: &[u8]) -> Result<(), Failure> {
+    pub(crate) async fn advance(
+        self,
+        client: &Client,
+        parent: &[u8],
+        args: PositionArgs,
+    ) -> Result<(), Failure> {
+        let Some(revision) = self.revision_behind(client, parent).await? else { return Ok(()) };
         let highest = self.highest.max(self.revision);
-        if highest == 0 {
-            return Ok(());
-        }
-        let revision = client.count(0, KeyRange::prefix(parent.to_vec())).await?.revision;
-        if highest <= revision {
-            return Ok(());
-        }
         let session = client.session(RETRY_TIMEOUT, "advance positions").await?;
         let appended = match restore_empty_log(&session, parent, highest).await {
             // Watchers see the temporary keys, so a source that has no positions does not get them.
@@ -71,8 +109,7 @@ impl CopiedPositions {
         match appended {
             // A release without appends has no positions.
             Err(error) if needs_upgrade(&error) => Ok(()),
-            // The cluster's clock is behind, a quota is full, or the user may only read. The copy
-            // may still succeed.
+            // The cluster's clock is behind, a quota is full, or the user lacks a permission.
             Err(error)
                 if matches!(
                     error.code(),
@@ -81,14 +118,24 @@ impl CopiedPositions {
                         | ErrorCode::PermissionDenied
                 ) || error.is_quota_exceeded() =>
             {
-                notice(&format!(
-                    "warning: cannot advance the positions of records past {highest}: {error}; \
-                     append to the copied prefixes before you trim them"
-                ));
-                Ok(())
+                if args.allow_position_reuse {
+                    return Ok(());
+                }
+                let message = format!("cannot advance the positions past {highest}: {error}");
+                Err(Failure::failed(message).hint(REUSE_HINT))
             }
             appended => Ok(appended?),
         }
+    }
+
+    /// Returns the cluster's revision if it is below the copied positions.
+    async fn revision_behind(self, client: &Client, parent: &[u8]) -> client::Result<Option<u64>> {
+        let highest = self.highest.max(self.revision);
+        if highest == 0 {
+            return Ok(None);
+        }
+        let revision = client.count(0, KeyRange::prefix(parent.to_vec())).await?.revision;
+        Ok((revision < highest).then_some(revision))
     }
 
     async fn append_after(self, session: &Session, parent: &[u8]) -> Result<(), client::Error> {
@@ -100,6 +147,13 @@ impl CopiedPositions {
     }
 }
 
+/// Returns the name of the temporary log, if it is valid. The name is constant, so that the next
+/// run removes the log of an interrupted one.
+fn temporary_log(parent: &[u8]) -> Option<Bytes> {
+    let name = [parent, b".holdfast-positions"].concat();
+    is_log_name(&name).then(|| name.into())
+}
+
 /// Raises the counter to `position` by restoring and deleting a log that ends there. Returns
 /// `false` if the cluster has no logs, or `parent` yields no unused name.
 async fn restore_empty_log(
@@ -107,11 +161,7 @@ async fn restore_empty_log(
     parent: &[u8],
     position: u64,
 ) -> Result<bool, client::Error> {
-    // The name is constant, so that the next run removes the log of an interrupted one.
-    let name = [parent, b".holdfast-positions"].concat();
-    if !is_log_name(&name) {
-        return Ok(false);
-    }
+    let Some(name) = temporary_log(parent) else { return Ok(false) };
     let log = session.log(name);
     let id = match log.write(vec![LogAction::BeginRestore { replace: false }]).await {
         Err(error) if needs_upgrade(&error) || error.code() == ErrorCode::NotEmpty => {

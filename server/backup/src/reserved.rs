@@ -27,8 +27,7 @@ pub(crate) async fn put_all(
 ) -> Result<u64, Error> {
     // The preparation key keeps authentication disabled although users exist.
     let (preparation, mut records) = (ReservedRecord::Preparation.to_key(), records.to_vec());
-    let entries = records.iter().map(|it| (it.key.clone(), it.value.clone(), it.mod_revision));
-    if Catalog::new(entries).is_enabled() || is_authentication_enabled(session.client()).await? {
+    if enables_authentication(&records) || is_authentication_enabled(session.client()).await? {
         records.retain(|record| record.key != preparation);
         closing.push(Operation::delete(preparation));
     }
@@ -57,7 +56,13 @@ pub(crate) fn put(record: &KeyRecord, now_ms: u64) -> Operation {
     Operation::put_for(Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX)), key, value)
 }
 
-async fn is_authentication_enabled(client: &Client) -> Result<bool, Error> {
+/// Returns whether a cluster with only these reserved keys requires authentication.
+pub(crate) fn enables_authentication(records: &[KeyRecord]) -> bool {
+    let entries = records.iter().map(|it| (it.key.clone(), it.value.clone(), it.mod_revision));
+    Catalog::new(entries).is_enabled()
+}
+
+pub(crate) async fn is_authentication_enabled(client: &Client) -> Result<bool, Error> {
     let (mut pages, mut items) =
         (client.pages(Scan::new(KeyRange::from(RESERVED_KEYS))), Vec::new());
     while let Some(page) = pages.next().await? {

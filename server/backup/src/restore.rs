@@ -5,10 +5,9 @@
 
 use std::env;
 
-use bytes::Bytes;
-use client::{Client, Condition, Error, Expect, Operation, Session};
+use client::{Client, Condition, Error, Expect, KeyRange, Operation, Session};
 use ctl::access::ReservedKeys;
-use ctl::connect::{ConnectArgs, block_on, escaped, needs_upgrade};
+use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use ctl::timing::POLL_INTERVAL;
@@ -21,25 +20,29 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use self::survey::{INCOMPLETE_BACKUP, Survey};
 use crate::archive::{ClusterArgs, Folded};
 use crate::cluster_clock::ClusterClock;
 use crate::counters::CounterArgs;
-use crate::fold::Excluded;
-use crate::format::{BackupError, KeyRecord, LeaseRecord, Reader, Record, Totals, Writer};
-use crate::import::{
-    ImportScope, ImportTarget, Importer, Unfinished, encoded_bytes_max, importer_client,
-    marker_key, znode_problem,
+use crate::format::{
+    BackupError, KeyRecord, LeaseRecord, Omissions, Reader, Record, Totals, Writer,
 };
+use crate::import::{ImportScope, ImportTarget, Importer, Unfinished, importer_client, marker_key};
 use crate::interrupt::{Interrupts, Stage, with_restart_hint};
 use crate::live::{self, LiveArgs};
-use crate::logs::{self, LogDecoder, LogRestorer, Part};
+use crate::logs::{self, LogDecoder, LogRestorer};
 use crate::point::{PointArgs, Wanted};
+use crate::positions::PositionArgs;
+use crate::preflight::{Preflight, PreflightArgs};
 use crate::progress::Progress;
 use crate::scratch::Scratch;
 use crate::source::{Input, Place, Source};
 use crate::store::StoreArgs;
 use crate::tree::TreeRestorer;
-use crate::{RETRY_TIMEOUT, format_counts, needs_archive, reserved};
+use crate::{RETRY_TIMEOUT, format_counts, needs_archive, note_omissions, reserved};
+
+mod survey;
+mod users;
 
 /// Maximum number of puts in flight. A session allows twice as many unanswered requests.
 const REQUESTS_MAX: usize = 512;
@@ -48,28 +51,27 @@ const REQUESTS_BYTES_MAX: usize = 8 << 20;
 const BLOCKS_AHEAD: usize = 2;
 
 const NOT_EMPTY_HINT: &str = "restore into a new cluster; to get data back into this one, \
-    preview the change with `--into-live --dry-run` and --prefix P or --znode PATH";
+    preview the change with `--into-live --dry-run` and --prefix P, --log NAME or --znode PATH";
 const UNFINISHED_HINT: &str =
     "an unfinished restore or import has left this data; --restart deletes it and starts again";
-const UNMARKED_WARNING: &str = "warning: the cluster's release cannot mark an unfinished restore; \
-    keep clients away, and after an interruption restore into a new cluster";
-const INCOMPLETE_BACKUP_WARNING: &str =
-    "warning: the backup was saved during an unfinished import, so its data may be incomplete";
 
 const LONG_ABOUT: &str = "\
 Restore a backup or an archive into an empty cluster, or put a range back into a running cluster.
 
 An archive is restored to its latest state, or to the one that --at or --revision selects. Nothing \
 is written before every needed object has been verified, which takes temporary space in TMPDIR for \
-about twice the size of a backup. Only a backup from a pipe is restored as it arrives.
+about twice the size of a backup. The command also checks the size limit, the quotas, memory, disk space \
+and permissions first; --dry-run stops there. Only a backup from a pipe is restored into an empty \
+cluster as it arrives. A user who exists in the cluster keeps the password and the tokens.
 
 The cluster serves no data until the restore has finished. After an interruption, run the command \
 again with --restart.
 
 With --into-live, the command first shows the difference: + creates, ~ overwrites, - deletes, and ! \
 is skipped. A key that another client changes in the meantime is left alone and reported. \
---prefix also selects whole logs by name. An existing log is skipped, unless --replace-logs is \
-given.";
+--prefix also selects whole logs by name, and --log selects one log. An existing log is skipped, \
+unless --replace-logs is given with its exact name. --new-name restores a log beside the existing \
+one.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -77,10 +79,11 @@ Examples:
   holdfast backup restore s3://backups/prod --endpoints new-1:7400
   holdfast backup restore s3://backups/prod --at 2026-03-14T09:26:53Z
   holdfast backup restore s3://backups/prod --at '15m ago' --prefix app/ --into-live
-  holdfast backup restore monday.hfb --prefix orders --into-live --replace-logs
+  holdfast backup restore monday.hfb --log orders --new-name orders-monday --into-live
+  holdfast backup restore monday.hfb --log orders --into-live --replace-logs
   holdfast backup restore monday.hfb --znode /app --into-live --dry-run
 
-Exit codes: 1 if the data is corrupt or the point is not restorable, 4 if the cluster is not \
+Exit codes: 1 if the data is corrupt or does not fit, or the point is not restorable, 4 if the cluster is not \
 empty, an existing log was skipped, or other clients interfered.";
 
 /// Restore into an empty cluster, or put a range back into a running one
@@ -100,6 +103,13 @@ pub(crate) struct Args {
     /// Delete all keys, logs, leases and znodes of an unfinished restore or import, and start again
     #[arg(long)]
     restart: bool,
+    /// Check everything, show the whole difference with --into-live, and change nothing
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    #[command(flatten)]
+    preflight: PreflightArgs,
+    #[command(flatten)]
+    positions: PositionArgs,
     #[command(flatten)]
     counters: CounterArgs,
     #[command(flatten)]
@@ -117,21 +127,18 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     args.connect.target()?;
     let scratch = Scratch::new(env::temp_dir(), args.store.keys()?.is_some());
     let interrupts = &Interrupts::catch()?;
-    let (source, excluded, reached) = open(args, &scratch)?;
+    let (source, reached) = open(args, &scratch)?;
     if args.live.into_live {
-        let input =
-            live::Input { source: &source, excluded: &excluded, scratch: &scratch, interrupts };
+        let Args { dry_run, preflight, positions, .. } = *args;
+        let (source, scratch) = (&source, &scratch);
+        let input = live::Input { source, scratch, interrupts, dry_run, preflight, positions };
         return live::run(&args.live, &input, &args.connect, args.output.format);
     }
     restore(args, &source, reached, interrupts)
 }
 
-/// Returns the backup to restore. For an archive, also returns the key prefixes that it omits, and
-/// how far its cluster had come.
-fn open(
-    args: &Args,
-    scratch: &Scratch,
-) -> Result<(Source, Excluded, Option<CounterSource>), Failure> {
+/// Returns the backup to restore. For an archive, also returns how far its cluster had come.
+fn open(args: &Args, scratch: &Scratch) -> Result<(Source, Option<CounterSource>), Failure> {
     let Place::Archive(location) = &args.place else {
         let source = Source::open(&args.place, &args.store)?;
         if args.point.wanted() != Wanted::Latest || args.cluster.is_set() {
@@ -139,22 +146,19 @@ fn open(
         }
         // `--restart` deletes data, so even a stream must be verified first.
         let needs_copy = args.restart && !source.is_repeatable();
-        return Ok((
-            if needs_copy { copy(&source, scratch)? } else { source },
-            Excluded::default(),
-            None,
-        ));
+        return Ok((if needs_copy { copy(&source, scratch)? } else { source }, None));
     };
     let mut archive = args.cluster.open(&args.store.open(location)?)?;
-    let Folded { file, excluded, reached, .. } = archive.fold_and_report(args.point.wanted())?;
-    Ok((file.into_source(), excluded, Some(reached)))
+    let Folded { file, reached, .. } = archive.fold_and_report(args.point.wanted())?;
+    Ok((file.into_source(), Some(reached)))
 }
 
 /// Copies a stream to a scratch file, and validates it on the way.
 fn copy(stream: &Source, scratch: &Scratch) -> Result<Source, Failure> {
     let cannot_write = |error| scratch.failure(&error);
     let (mut reader, mut file) = (stream.reader()?, scratch.create().map_err(cannot_write)?);
-    let mut writer = Writer::begin(&mut file, reader.header()).map_err(cannot_write)?;
+    let writer = Writer::begin(&mut file, reader.header(), reader.omissions());
+    let mut writer = writer.map_err(cannot_write)?;
     let progress = Progress::new("read", None);
     while let Some(block) = reader.next().map_err(|error| stream.failure(&error))? {
         block.iter().try_for_each(|record| writer.push(record)).map_err(cannot_write)?;
@@ -171,42 +175,63 @@ fn restore(
     interrupts: &Interrupts,
 ) -> Result<Exit, Failure> {
     let mut reader = source.reader()?;
-    let source_revision = reader.header().revision;
+    let (header, omissions) = (*reader.header(), reader.omissions().clone());
+    note_omissions(&omissions);
     let restored = block_on(async {
         let client = importer_client(&args.connect)?;
-        let (mut keys, mut log) = (None, None);
-        if source.is_repeatable() {
-            // Verify a regular file in a first pass, so that no key is restored from a corrupt
-            // backup.
-            let checked = check(source, reader, &args.connect).await?;
-            (keys, log) = (Some(checked.keys), checked.log);
+        let mut preflight = Preflight::begin(args.preflight, &args.connect).await?;
+        let mut survey = None;
+        if source.is_repeatable() || args.dry_run {
+            survey = Some(Survey::take(source, &mut reader, !args.without_users, &mut preflight)?);
+        }
+        let first_counter = args.counters.first_counter(reached.unwrap_or(header.reached()))?;
+        let target = check_target(args, &client).await?;
+        check_partial(args, &omissions, &target).await?;
+        if let Some(log) = survey.as_ref().and_then(|survey| survey.log.as_ref()) {
+            logs::require_support(&client, log, client.timeout()).await?;
+        }
+        preflight.check(&client, true).await?;
+        if let Some(Survey { totals, reserved_keys, .. }) = survey {
+            if args.dry_run {
+                return Ok(Restored { totals, reserved_keys, ..Restored::default() });
+            }
             reader = source.reader()?;
         }
-        let header = *reader.header();
-        let first_counter = args.counters.first_counter(reached.unwrap_or(header.reached()))?;
-        let mut puts = Restorer::begin(args, &client, header.has_tree, log, interrupts).await?;
+        // The users are at the end of a backup, so those of a stream are still unknown.
+        let has_no_users = survey.as_ref().is_some_and(|survey| !survey.enables_authentication);
+        let target =
+            target.for_open_data(args.without_users || has_no_users && !omissions.is_partial);
+        let mut puts = Restorer::begin(args, &client, target, header.has_tree, interrupts).await?;
         // The revision rises only now. Once it is above their zxids, only the marker keeps the
         // ZooKeeper clients of the old cluster away from the incomplete tree.
         let written = async {
-            puts.revision = bump_revision(&client, first_counter).await?;
-            put_all(source, reader, &mut puts, &Progress::new("restored", keys)).await
+            bump_revision(&client, first_counter).await?;
+            let progress = Progress::new("restored", survey.map(|survey| survey.totals.keys));
+            put_all(source, reader, &mut puts, &progress).await
         };
-        written.await.map_err(|failure| partial_restore_failure(puts.done, failure))?;
-        interrupts.enter(Stage::Finished);
-        Ok(puts.finish().await)
+        let (reserved, quotas) =
+            written.await.map_err(|it| partial_restore_failure(puts.done, it))?;
+        let done = puts.done;
+        puts.finish(reserved, quotas).await.map_err(|it| partial_restore_failure(done, it))
     })?;
-    let Restored { totals, reserved_keys, users_note, revision } = restored;
-    if let Some(note) = users_note {
+    report(args, &restored, header.revision)
+}
+
+fn report(args: &Args, restored: &Restored, source_revision: u64) -> Result<Exit, Failure> {
+    let Restored { totals, reserved_keys, notes, messages, revision } = restored;
+    for note in notes {
         notice(&format!("note: {note}"));
     }
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain => {
-            output.line(&format!("restored {}", format_counts(totals, reserved_keys)))?
+            let verb = if args.dry_run { "would restore" } else { "restored" };
+            output.line(&format!("{verb} {}", format_counts(*totals, *reserved_keys)))?
         }
         Format::Json => output.json(&json!({
             "keys": totals.keys - totals.log_keys,
             "logs": totals.logs,
+            "messages": messages,
             "bytes": totals.bytes,
             "leases": totals.leases,
             "znodes": totals.znodes,
@@ -217,83 +242,14 @@ fn restore(
     Ok(Exit::Done)
 }
 
-/// Validates a backup, checks that the cluster accepts its largest value, batch and znode.
-async fn check(
-    source: &Source,
-    mut reader: Reader<Input>,
-    connect: &ConnectArgs,
-) -> Result<Checked, Failure> {
-    let progress = Progress::new("checked", None);
-    let (mut decoder, mut log, mut largest_batch) =
-        (LogDecoder::default(), None, (0, Bytes::new()));
-    let (mut done, mut largest) = (Totals::default(), KeyRecord::default());
-    let (mut tree, mut largest_znode) = (TreeRestorer::default(), None);
-    while let Some(block) = reader.next().map_err(|error| source.failure(&error))? {
-        for record in block {
-            match record {
-                Record::Lease(_) => {}
-                Record::Key(record) if done.is_log_key(&record.key) => {
-                    done.add_key(&record);
-                    match decoder.decode(&record.key, &record.value)? {
-                        Some((name, Part::Batch(batch))) => {
-                            largest_batch = largest_batch.max((batch.bytes.len(), name));
-                        }
-                        Some((name, Part::Head(head))) if !head.is_restoring => log = Some(name),
-                        _ => {}
-                    }
-                }
-                Record::Key(record) => {
-                    done.add_key(&record);
-                    if limit_needed(&record) > limit_needed(&largest) {
-                        largest = record;
-                    }
-                }
-                Record::Acl(acl) => tree.add_acl(&acl),
-                Record::Znode(znode) => {
-                    done.znodes += 1;
-                    let candidates = largest_znode.into_iter().chain([tree.operation(znode)]);
-                    largest_znode = candidates.max_by_key(encoded_bytes_max);
-                }
-            }
-        }
-        progress.show(done);
-    }
-    decoder.finish()?;
-    let checked = Checked { keys: done.keys, log };
-    let limit = match connect.target()?.bulk_client(connect.timeout).value_bytes_max().await {
-        Err(error) if needs_upgrade(&error) => return Ok(checked),
-        limit => limit?,
-    };
-    let problem = if limit_needed(&largest) > limit {
-        let (key, bytes) = (escaped(&largest.key), limit_needed(&largest));
-        let what = if largest.expires_ms == 0 { "the value of" } else { "with its TTL," };
-        format!("{what} key `{key}` has {bytes} bytes, but the cluster's limit is {limit}")
-    } else if largest_batch.0 > limit {
-        logs::oversized_batch(&largest_batch.1, largest_batch.0, limit)
-    } else if let Some(znode) = largest_znode
-        && let Some(problem) = znode_problem(&znode, limit)
-    {
-        format!("znode `{}` does not fit: {problem}", escaped(znode.to_ref().path()))
-    } else {
-        return Ok(checked);
-    };
-    Err(Failure::failed(format!("{problem}; nothing was restored"))
-        .hint("raise --value-bytes-max on all nodes"))
-}
-
 /// Fails unless the cluster is empty or `--restart` may empty it. Returns the cluster as the target
-/// of an import, or `None` if its release has no imports.
-async fn check_target(args: &Args, client: &Client) -> Result<Option<ImportTarget>, Failure> {
-    let target = match ImportTarget::connect(&args.connect).await {
-        Err(failure) if is_too_old(&failure) => {
-            return bump_revision(client, 0).await.map(|_| None);
-        }
-        target => target?,
-    };
+/// of an import.
+async fn check_target(args: &Args, client: &Client) -> Result<ImportTarget, Failure> {
+    let target = ImportTarget::connect(&args.connect).await?;
     if args.restart && target.unfinished().await?.is_some()
         || target.has_only_agent_locks().await? && target.count_znodes().await? == 0
     {
-        return Ok(Some(target));
+        return Ok(target);
     }
     if let logs @ 1.. = target.count_logs().await? {
         return Err(
@@ -303,7 +259,25 @@ async fn check_target(args: &Args, client: &Client) -> Result<Option<ImportTarge
     // A bump to 0 raises no counter. It waits until the cluster has formed, and fails if the
     // cluster is in use, so that such a cluster never gets an import marker.
     bump_revision(client, 0).await?;
-    Ok(Some(target))
+    Ok(target)
+}
+
+/// Fails if the restore would serve a partial backup, whose source required authentication, to
+/// everyone.
+async fn check_partial(
+    args: &Args,
+    omissions: &Omissions,
+    target: &ImportTarget,
+) -> Result<(), Failure> {
+    if !omissions.is_partial || args.without_users || target.requires_authentication().await? {
+        return Ok(());
+    }
+    let message = "the backup lacks the users of its cluster, so this cluster would serve the data \
+        without authentication; nothing was restored";
+    Err(Failure::usage(message).hint(
+        "first add an administrator with `holdfast user add NAME --role admin`, or pass \
+         --without-users",
+    ))
 }
 
 /// Marks the cluster. An unfinished import is replaced, so that its marker and leases are removed.
@@ -320,20 +294,6 @@ async fn begin_import(
     let mut importer = target.restart(scope, interrupts).await?;
     importer.clear_tree().await?;
     Ok(importer)
-}
-
-/// Returns whether a member of the cluster runs a release without imports.
-fn is_too_old(failure: &Failure) -> bool {
-    matches!(failure.code, Some(ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending))
-}
-
-/// Returns the smallest size limit for values under which a key can be written. Only a transaction
-/// sets a TTL, and the limit applies to all of it.
-fn limit_needed(record: &KeyRecord) -> usize {
-    match record.expires_ms {
-        0 => record.value.len(),
-        _ => Tally::of(&[reserved::put(record, 0)]).bytes,
-    }
 }
 
 /// Raises the revision and fencing token counters of an empty cluster to at least `number`, and
@@ -376,12 +336,13 @@ fn is_cluster_forming(error: &Error) -> bool {
     error.code() == ErrorCode::UpgradePending
 }
 
+/// Restores everything except the reserved keys. Returns those of users and roles, and the quotas.
 async fn put_all(
     source: &Source,
     reader: Reader<Input>,
-    puts: &mut Restorer,
+    puts: &mut Restorer<'_>,
     progress: &Progress,
-) -> Result<(), Failure> {
+) -> Result<(Vec<KeyRecord>, Vec<(KeyRecord, Quota)>), Failure> {
     let (mut tree, mut decoder) = (TreeRestorer::default(), LogDecoder::default());
     let (mut blocks, mut reserved, mut quotas) = (read_ahead(reader), Vec::new(), Vec::new());
     while let Some(block) = blocks.recv().await {
@@ -396,7 +357,7 @@ async fn put_all(
         };
         for record in block {
             match record {
-                Record::Lease(lease) => puts.add_lease(lease)?,
+                Record::Lease(lease) => puts.leases.push(lease),
                 Record::Key(record) if puts.done.is_log_key(&record.key) => {
                     puts.done.add_key(&record);
                     if let Some((log, part)) = decoder.decode(&record.key, &record.value)? {
@@ -406,17 +367,17 @@ async fn put_all(
                 Record::Key(record) if *record.key < *RESERVED_KEYS => puts.put(record).await?,
                 // An earlier release may have saved an import marker, which would replace ours.
                 Record::Key(record) if record.key == marker_key() => {
-                    notice(INCOMPLETE_BACKUP_WARNING);
+                    puts.args.preflight.check_incomplete(INCOMPLETE_BACKUP)?;
                 }
                 Record::Key(record) => match state::decode_quota(&record.key, &record.value) {
                     Some(quota) => quotas.push((record, quota)),
-                    None if puts.skip_reserved => {}
+                    None if puts.args.without_users => {}
                     None => reserved.push(record),
                 },
                 Record::Acl(acl) => tree.add_acl(&acl),
                 Record::Znode(znode) => {
                     puts.flush().await?;
-                    tree.put(znode, puts.importer()?).await?;
+                    tree.put(znode, &mut puts.importer).await?;
                     puts.done.znodes += 1;
                 }
             }
@@ -426,12 +387,9 @@ async fn put_all(
     decoder.finish()?;
     puts.finish_logs().await?;
     puts.flush().await?;
-    if let Some(importer) = &mut puts.importer {
-        tree.finish(importer).await?;
-    }
+    tree.finish(&mut puts.importer).await?;
     puts.grant_leases().await?;
-    puts.set_quotas(quotas).await?;
-    puts.put_reserved(&reserved).await
+    Ok((reserved, quotas))
 }
 
 /// Reads blocks on a separate thread, so that a slow input stream cannot block the session's
@@ -451,129 +409,78 @@ fn read_ahead(mut reader: Reader<Input>) -> mpsc::Receiver<Result<Vec<Record>, B
 
 /// Writes restored keys to the cluster through a bounded pipeline. The session makes each put
 /// exactly-once, even across a leader change.
-struct Restorer {
+struct Restorer<'a> {
+    args: &'a Args,
     interrupts: Interrupts,
     session: Session,
     clock: ClusterClock,
-    /// The importer that holds the marker, and writes znodes and the keys with a lease. `None` if
-    /// the cluster's release has no imports.
-    importer: Option<Importer>,
+    /// The importer that holds the marker, and writes znodes and the keys with a lease.
+    importer: Importer,
     leases: Vec<LeaseRecord>,
     logs: LogRestorer,
-    in_flight: JoinSet<Result<PutDone, Failure>>,
+    /// The puts in flight, each of which returns its size.
+    in_flight: JoinSet<Result<usize, Failure>>,
     bytes: usize,
     done: Totals,
-    reserved_keys: u64,
-    /// Whether to skip users, roles and tokens (`--without-users`).
-    skip_reserved: bool,
-    /// A note for the operator, set when the backup's users are restored. It says whether they were
-    /// merged with existing users, and lists the administrators.
-    users_note: Option<String>,
-    /// The highest revision seen in a response.
-    revision: u64,
+    /// The number of keys whose TTL had ended before they were restored.
+    expired_keys: u64,
 }
 
-/// What the first pass has found in a backup.
-struct Checked {
-    keys: u64,
-    /// The name of one of the logs.
-    log: Option<Bytes>,
-}
-
-struct PutDone {
-    bytes: usize,
-    revision: u64,
-}
-
+#[derive(Default)]
 struct Restored {
     totals: Totals,
     /// How many of the restored keys are reserved keys for users, roles and quotas.
     reserved_keys: u64,
-    users_note: Option<String>,
-    revision: u64,
+    /// What the operator must know about the resulting cluster.
+    notes: Vec<String>,
+    /// The number of messages that the cluster holds. `None` in a dry run, like the revision.
+    messages: Option<u64>,
+    revision: Option<u64>,
 }
 
-impl Restorer {
-    /// Checks and marks the cluster. `log` names a log of the backup, if one is known.
+impl<'a> Restorer<'a> {
+    /// Marks the cluster.
     async fn begin(
-        args: &Args,
+        args: &'a Args,
         client: &Client,
+        target: ImportTarget,
         has_tree: bool,
-        log: Option<Bytes>,
         interrupts: &Interrupts,
-    ) -> Result<Restorer, Failure> {
-        let target = check_target(args, client).await?;
-        if let Some(log) = log {
-            logs::require_support(client, &log).await?;
-        }
-        let bytes_max = target.as_ref().map_or(usize::MAX, ImportTarget::value_bytes_max);
+    ) -> Result<Restorer<'a>, Failure> {
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
-        let clock = ClusterClock::read(&client).await?;
-        let importer = match target {
-            Some(target) => {
-                match begin_import(target.written_by(&session), has_tree, interrupts).await {
-                    Err(failure) if is_too_old(&failure) => None,
-                    importer => Some(importer?),
-                }
-            }
-            None => None,
-        };
-        if importer.is_none() {
-            if has_tree {
-                return Err(needs_imports());
-            }
-            notice(UNMARKED_WARNING);
-            interrupts.enter(Stage::Writing);
-        }
-        let (in_flight, done) = (JoinSet::new(), Totals::default());
         Ok(Restorer {
+            args,
             interrupts: interrupts.clone(),
-            logs: LogRestorer::new(session.clone(), bytes_max),
+            logs: LogRestorer::new(session.clone(), target.value_bytes_max(), args.preflight),
+            clock: ClusterClock::read(&client).await?,
+            importer: begin_import(target.written_by(&session), has_tree, interrupts).await?,
             session,
-            clock,
-            importer,
             leases: Vec::new(),
-            in_flight,
+            in_flight: JoinSet::new(),
             bytes: 0,
-            done,
-            reserved_keys: 0,
-            skip_reserved: args.without_users,
-            users_note: None,
-            revision: 0,
+            done: Totals::default(),
+            expired_keys: 0,
         })
-    }
-
-    fn importer(&mut self) -> Result<&mut Importer, Failure> {
-        self.importer.as_mut().ok_or_else(needs_imports)
-    }
-
-    /// Remembers a lease. Leases precede all keys in a backup, so a cluster that cannot import them
-    /// is still empty when this fails.
-    fn add_lease(&mut self, lease: LeaseRecord) -> Result<(), Failure> {
-        self.importer()?;
-        self.leases.push(lease);
-        Ok(())
     }
 
     /// Grants the leases and attaches their keys. Skips ended leases that have no keys.
     async fn grant_leases(&mut self) -> Result<(), Failure> {
-        let Some(importer) = &mut self.importer else { return Ok(()) };
-        let (mut leases, with_keys) = (std::mem::take(&mut self.leases), importer.lease_ids());
+        let (mut leases, with_keys) = (std::mem::take(&mut self.leases), self.importer.lease_ids());
         leases.retain(|lease| lease.remaining_ms > 0 || with_keys.contains(&lease.id));
         self.done.leases = leases.len() as u64;
-        importer.grant_leases(leases).await
+        self.importer.grant_leases(leases).await
     }
 
     async fn put(&mut self, record: KeyRecord) -> Result<(), Failure> {
         if record.lease != 0 {
             self.done.add_key(&record);
-            let importer = self.importer.as_mut().filter(|_| !self.leases.is_empty());
-            let importer = importer.ok_or_else(|| {
+            if self.leases.is_empty() {
                 let key = escaped(&record.key);
-                Failure::failed(format!("key `{key}` has a lease, but the backup has no leases"))
-            })?;
-            return importer.put(record).await;
+                let message = format!("key `{key}` has a lease, but the backup has no leases");
+                return Err(Failure::failed(message));
+            }
+            return self.importer.put(record).await;
         }
         let bytes = record.bytes();
         while self.in_flight.len() >= REQUESTS_MAX
@@ -585,7 +492,8 @@ impl Restorer {
         self.interrupts.count_key();
         self.done.add_key(&record);
         let (session, now_ms) = (self.session.clone(), self.clock.now_ms());
-        let limit = self.importer.as_ref().map_or(usize::MAX, |it| it.target().value_bytes_max());
+        self.expired_keys += u64::from((1..=now_ms).contains(&record.expires_ms));
+        let limit = self.importer.target().value_bytes_max();
         self.in_flight.spawn(async move {
             let key = &record.key;
             let revision = if record.expires_ms == 0 {
@@ -605,7 +513,7 @@ impl Restorer {
                     put => Some(put?.revision),
                 }
             };
-            revision.map(|revision| PutDone { bytes, revision }).ok_or_else(|| {
+            revision.map(|_| bytes).ok_or_else(|| {
                 let message =
                     format!("another client wrote key `{}` during the restore", escaped(key));
                 Failure::new(Exit::ConditionFalse, message)
@@ -621,48 +529,9 @@ impl Restorer {
         Err(Failure::new(Exit::ConditionFalse, message))
     }
 
-    /// Restores the quotas, each with the reserved key that defines it. They precede the users,
-    /// which may lock this client out.
-    async fn set_quotas(&mut self, quotas: Vec<(KeyRecord, Quota)>) -> Result<(), Failure> {
-        let (records, quotas): (Vec<_>, Vec<_>) = quotas.into_iter().unzip();
-        match &mut self.importer {
-            Some(importer) => importer.set_quotas(&quotas).await?,
-            None => crate::import::warn_of_omitted_quotas(&quotas),
-        }
-        self.reserved_keys += records.len() as u64;
-        for record in &records {
-            self.done.add_key(record);
-        }
-        Ok(())
-    }
-
-    /// Restores the reserved keys, which store users, roles and tokens. Existing users remain, but
-    /// the backup overwrites users of the same name. If there is an import, the transaction that
-    /// writes the users also finishes it, so that an interrupted restore never looks complete.
-    async fn put_reserved(&mut self, records: &[KeyRecord]) -> Result<(), Failure> {
-        self.reserved_keys += records.len() as u64;
-        if !records.is_empty() {
-            // Read the existing users first: the restore may enable authentication or replace this
-            // client's password.
-            let existing = ReservedKeys::read(self.session.client()).await?;
-            self.users_note = Some(users_note(existing, records));
-        }
-        if let Some(importer) = self.importer.take() {
-            self.revision = importer.finish(records).await?;
-        } else if !records.is_empty() {
-            self.revision = reserved::put_all(&self.session, records, Vec::new()).await?;
-        }
-        for record in records {
-            self.done.add_key(record);
-        }
-        Ok(())
-    }
-
     async fn complete_one(&mut self) -> Result<(), Failure> {
         if let Some(put) = self.in_flight.join_next().await {
-            let put = put.map_err(|error| Failure::failed(error.to_string()))??;
-            self.bytes -= put.bytes;
-            self.revision = self.revision.max(put.revision);
+            self.bytes -= put.map_err(|error| Failure::failed(error.to_string()))??;
         }
         Ok(())
     }
@@ -675,33 +544,56 @@ impl Restorer {
         Ok(())
     }
 
-    async fn finish(self) -> Restored {
-        // All keys are restored. If the close fails, the session simply expires.
+    /// Restores the quotas, and then the `reserved` keys of users, roles and tokens. The transaction
+    /// that writes the users also finishes the import, so that an interrupted restore never looks
+    /// complete. It may lock this client out, so all reads precede it.
+    async fn finish(
+        mut self,
+        mut reserved: Vec<KeyRecord>,
+        quotas: Vec<(KeyRecord, Quota)>,
+    ) -> Result<Restored, Failure> {
+        let (quota_keys, quotas): (Vec<_>, Vec<_>) = quotas.into_iter().unzip();
+        self.importer.set_quotas(&quotas).await?;
+        let (messages, mut notes) = self.describe_contents().await?;
+        if !reserved.is_empty() {
+            let existing = ReservedKeys::read(self.session.client()).await?;
+            notes.push(users::merge(existing, &mut reserved));
+        }
+        let revision = self.importer.finish(&reserved, self.args.positions).await?;
+        self.interrupts.enter(Stage::Finished);
+        // If the close fails, the session expires.
         self.session.close().await.ok();
-        let Restorer { done: totals, reserved_keys, users_note, revision, .. } = self;
-        Restored { totals, reserved_keys, users_note, revision }
+        reserved.extend(quota_keys);
+        for record in &reserved {
+            self.done.add_key(record);
+        }
+        let (totals, reserved_keys) = (self.done, reserved.len() as u64);
+        Ok(Restored {
+            totals,
+            reserved_keys,
+            notes,
+            messages: Some(messages),
+            revision: Some(revision),
+        })
     }
-}
 
-/// Builds a note for the operator about the cluster's users after the restore. `keys` holds the
-/// cluster's existing user and role records, and `restored` holds those of the backup.
-fn users_note(mut keys: ReservedKeys, restored: &[KeyRecord]) -> String {
-    let outcome = if keys.is_empty() {
-        "the cluster now has the users, passwords and tokens of the backup"
-    } else {
-        "the users, roles and tokens of the backup were merged with those of the cluster, and \
-         users that exist in both now have the password from the backup"
-    };
-    keys.extend(restored.iter().map(|record| record.key.clone()));
-    match keys.administrators().join(", ").as_str() {
-        "" => format!("{outcome}; administrators: none"),
-        names => format!("{outcome}; administrators: {names}"),
+    /// Returns the number of messages in the cluster, and notes on what remains of the backup.
+    async fn describe_contents(&self) -> Result<(u64, Vec<String>), Failure> {
+        let logs = logs::list(self.session.client(), KeyRange::all()).await?;
+        let messages = logs.iter().map(|log| log.messages).sum();
+        let mut notes = Vec::new();
+        if !logs.is_empty() {
+            let (messages, logs) = (counted(messages, "message"), counted(logs.len(), "log"));
+            notes.push(format!("the cluster now holds {messages} in {logs}"));
+        }
+        let expiring = logs.iter().filter(|log| log.retention.age_ms > 0 && log.messages > 0);
+        notes.extend(expiring.min_by_key(|log| log.retention.age_ms).map(logs::describe));
+        if self.expired_keys > 0 {
+            let keys = counted(self.expired_keys, "key");
+            notes.push(format!("the cluster deletes {keys} whose TTL has ended since the backup"));
+        }
+        Ok((messages, notes))
     }
-}
-
-fn needs_imports() -> Failure {
-    Failure::failed("the backup has leases or znodes, which the cluster's release cannot store")
-        .hint("upgrade all nodes first")
 }
 
 fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {

@@ -9,25 +9,27 @@ use bytes::Bytes;
 use client::{BulkClient, Client, KeyRange, RangeItem, RangePage, Scan};
 use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
-use ctl::output::{OutputArgs, notice};
+use ctl::output::OutputArgs;
 use ctl::tree::Tree;
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
-use state::RESERVED_KEYS;
+use state::{RELEASE_0_2_LEVEL, RESERVED_KEYS};
 use support::clock::Clock;
 
-use crate::fold::is_excluded;
-use crate::format::{Header, KeyRecord, LeaseRecord, Record, Totals, Writer};
+use crate::figures::NodeFigures;
+use crate::fold::{Excluded, is_excluded};
+use crate::format::{Header, KeyRecord, LeaseRecord, Omissions, Record, Totals, Writer};
 use crate::import::Unfinished;
+use crate::plaintext::PlaintextArgs;
 use crate::progress::Progress;
 use crate::source::Place;
 use crate::store::StoreArgs;
 use crate::target::{Target, cannot_write};
-use crate::{RETRY_TIMEOUT, print_saved, tree};
+use crate::{RETRY_TIMEOUT, note_omissions, print_saved, tree};
 
 const PERMISSION_HINT: &str =
     "saving a backup requires the `backup` permission: `holdfast role grant ROLE backup`";
-const USERS_OMITTED_WARNING: &str = "warning: users and roles are not in the backup, and neither \
-    are any znodes: saving them requires the `backup` permission";
+const PARTIAL_HINT: &str = "grant it with `holdfast role grant ROLE backup`, or pass --partial to \
+    save only the keys, logs and leases";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -37,6 +39,11 @@ pub(crate) struct Args {
     /// Overwrite an existing file or object
     #[arg(long)]
     force: bool,
+    /// Without the `backup` permission, omit users, roles, quotas and znodes instead of failing
+    #[arg(long)]
+    partial: bool,
+    #[command(flatten)]
+    plaintext: PlaintextArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -51,6 +58,8 @@ pub(crate) struct SaveOptions<'a> {
     /// The prefixes of the keys and logs to leave out. They do not apply to users, roles and
     /// znodes.
     pub(crate) exclude: &'a [Bytes],
+    /// Whether to omit what the user may not read, instead of failing.
+    pub(crate) may_be_partial: bool,
     /// Whether to show a progress line on a terminal.
     pub(crate) show_progress: bool,
     /// The name of the destination in error messages.
@@ -58,14 +67,13 @@ pub(crate) struct SaveOptions<'a> {
 }
 
 /// The summary of a backup that has been written.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Saved {
     pub(crate) header: Header,
     pub(crate) totals: Totals,
     /// The number of keys that store users and roles.
     pub(crate) reserved_keys: u64,
-    /// False if users, roles and znodes are missing, because the user may not read them.
-    pub(crate) is_complete: bool,
+    pub(crate) omissions: Omissions,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
@@ -75,20 +83,26 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let saved = target.fill(async |target| {
         let client = args.connect.cluster()?.client;
         let bulk = args.connect.target()?.bulk_client(client.timeout().max(RETRY_TIMEOUT));
-        let options = SaveOptions { exclude: &[], show_progress: true, destination: &destination };
+        if args.store.keys()?.is_none() {
+            args.plaintext.check(&NodeFigures::read(&client).await?, "the backup")?;
+        }
+        let options = SaveOptions {
+            exclude: &[],
+            may_be_partial: args.partial,
+            show_progress: true,
+            destination: &destination,
+        };
         save(&client, bulk, options, target).await
     })?;
-    let Saved { header, totals, reserved_keys, is_complete } = match saved {
+    let Saved { header, totals, reserved_keys, omissions } = match saved {
         ControlFlow::Continue(saved) => saved,
         ControlFlow::Break(exit) => return Ok(exit),
     };
-    if !is_complete {
-        notice(USERS_OMITTED_WARNING);
-    }
+    note_omissions(&omissions);
     if !is_file {
         return Ok(Exit::Done);
     }
-    print_saved(args.output.format, &header, totals, reserved_keys)
+    print_saved(args.output.format, &header, &omissions, totals, reserved_keys)
 }
 
 /// Writes a backup. The writes block the calling thread. If the revision is compacted meanwhile,
@@ -104,27 +118,24 @@ pub(crate) async fn save(
     // The first reads are linearizable and have the user's `--timeout`. Without a quorum, the
     // backup fails here, instead of retrying for the `RETRY_TIMEOUT` that applies to the scan.
     if let Some(unfinished) = Unfinished::visible(client, 0).await? {
-        return Err(unfinished.refuse_backup());
+        return Err(unfinished.refuse("a backup"));
     }
     // Only a range with exactly this end includes the keys that store logs.
     let range = KeyRange::between(Bytes::new(), RESERVED_KEYS);
     let keys = client.count(0, range.clone()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
+    let is_partial = !may_read_reserved_keys(client, options.may_be_partial).await?;
     let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
     let mut pages = retrying.pages(Scan::new(range));
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
     let unfinished = Unfinished::visible(&retrying, revision).await;
     if let Some(unfinished) = unfinished.map_err(|error| scan_failure(revision, error))? {
-        return Err(unfinished.refuse_backup());
+        return Err(unfinished.refuse("a backup"));
     }
-    let (token, created_ms) = token_and_time(&retrying).await?;
-    let mut is_denied = false;
+    let (token, created_ms, level) = token_time_and_level(&retrying).await?;
     let tree = match Tree::open(&retrying, revision).await {
-        Err(error) if error.code() == ErrorCode::PermissionDenied => {
-            is_denied = true;
-            None
-        }
+        _ if is_partial => None,
         Err(error) if needs_upgrade(&error) => None,
         tree => tree.map_err(|error| scan_failure(revision, error))?,
     };
@@ -138,7 +149,11 @@ pub(crate) async fn save(
     let progress =
         if options.show_progress { Progress::new("saved", Some(keys)) } else { Progress::hidden() };
     let cannot_write = |error| cannot_write(options.destination, &error);
-    let mut writer = Writer::begin(to, &header).map_err(cannot_write)?;
+    // Until the feature level rises, an agent of the previous release must be able to read a base.
+    // The archive also records its exclusions beside each base.
+    let recorded = options.exclude.iter().filter(|_| level >= RELEASE_0_2_LEVEL.into());
+    let omissions = Omissions { is_partial, excluded: Excluded(recorded.cloned().collect()) };
+    let mut writer = Writer::begin(to, &header, &omissions).map_err(cannot_write)?;
     for record in lease_records(&leases) {
         writer.push(&record).map_err(cannot_write)?;
     }
@@ -149,20 +164,15 @@ pub(crate) async fn save(
         page = pages.next().await.map_err(|error| scan_failure(revision, error))?;
     }
     let keys = writer.totals().keys;
-    // Users and roles are stored in reserved keys, which sort after all other keys. Reading the
-    // reserved keys requires a separate permission.
+    // Users and roles are stored in reserved keys, which sort after all other keys.
     let end = has_tree.then_some(Bytes::from_static(znode::keys::PREFIX));
     let reserved =
         Scan { revision, ..Scan::new(KeyRange { end, ..KeyRange::from(RESERVED_KEYS) }) };
-    let mut pages = retrying.pages(reserved);
-    loop {
+    let mut pages = (!is_partial).then(|| retrying.pages(reserved));
+    while let Some(pages) = &mut pages {
         match pages.next().await {
             Ok(Some(page)) => push(&mut writer, page.items, &lease_ids).map_err(cannot_write)?,
             Ok(None) => break,
-            Err(error) if error.code() == ErrorCode::PermissionDenied => {
-                is_denied = true;
-                break;
-            }
             // The cluster's release is too old to scan the reserved keys. Such a cluster has no
             // users or roles to save.
             Err(error) if needs_upgrade(&error) => break,
@@ -174,7 +184,23 @@ pub(crate) async fn save(
         saved.map_err(|failure| scan_failure(revision, failure))?;
     }
     let totals = writer.finish().map_err(cannot_write)?;
-    Ok(Saved { header, totals, reserved_keys: totals.keys - keys, is_complete: !is_denied })
+    Ok(Saved { header, totals, reserved_keys: totals.keys - keys, omissions })
+}
+
+/// Returns whether the user may read users, roles, quotas and znodes. Fails instead of returning
+/// `false`, unless `may_be_partial` is set.
+async fn may_read_reserved_keys(client: &Client, may_be_partial: bool) -> Result<bool, Failure> {
+    let first = Scan { limit: 1, keys_only: true, ..Scan::new(KeyRange::from(RESERVED_KEYS)) };
+    match client.call(Request::Scan(first)).await {
+        Err(error) if error.code() == ErrorCode::PermissionDenied => {
+            let message = "the backup would omit users, roles, quotas and znodes, because reading \
+                them requires the `backup` permission";
+            let failure = Failure { code: Some(error.code()), ..Failure::failed(message) };
+            if may_be_partial { Ok(false) } else { Err(failure.hint(PARTIAL_HINT)) }
+        }
+        Err(error) if !needs_upgrade(&error) => Err(error.into()),
+        _ => Ok(true),
+    }
 }
 
 /// Writes keys. `lease_ids` maps each session that represents a lease to the lease's ID.
@@ -213,14 +239,15 @@ fn lease_records(leases: &[LeaseStatus]) -> impl Iterator<Item = Record> {
     records.into_values()
 }
 
-/// Returns the highest fencing token and the cluster's time. A restore to a point in time compares
-/// that time with the times of changes, so the local clock is only a fallback for older releases.
-async fn token_and_time(client: &Client) -> Result<(u64, u64), Failure> {
+/// Returns the highest fencing token, the cluster's time and its feature level. A restore to a
+/// point in time compares that time with the times of changes, so the local clock is only a
+/// fallback for older releases.
+async fn token_time_and_level(client: &Client) -> Result<(u64, u64, u64), Failure> {
     let response = client.call(Request::Figures).await?;
     let Response::Figures(figures) = response else { return Err(unexpected(&response)) };
     let figure = |name: &str| figures.iter().find(|it| it.name == name).map(|it| it.value);
     let time_ms = figure("clock_ms").unwrap_or_else(|| Clock::start().wall_ms());
-    Ok((figure("fencing_token").unwrap_or(0), time_ms))
+    Ok((figure("fencing_token").unwrap_or(0), time_ms, figure("feature_level").unwrap_or(0)))
 }
 
 fn scan_failure(revision: u64, error: impl Into<Failure>) -> Failure {

@@ -14,7 +14,7 @@ use crate::{needs_archive, summary_json};
 const LONG_ABOUT: &str = "\
 Check a backup or an archive for corruption.
 
-For a backup, the command shows its size and revision. For an archive, it reads every object, and \
+For a backup, the command shows its size, its revision and what it omits. For an archive, it reads every object, and \
 lists what the intact objects can restore. It exits with code 1 if anything is corrupt or missing.";
 
 const AFTER_HELP: &str = "\
@@ -65,7 +65,12 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             header.cluster,
             date::utc(header.created_ms)
         ))?,
-        Format::Json => output.json(&summary_json(header, totals))?,
+        Format::Json => output.json(&summary_json(header, reader.omissions(), totals))?,
     };
+    if args.output.format == Format::Plain {
+        for omission in reader.omissions().describe() {
+            output.line(&omission)?;
+        }
+    }
     Ok(Exit::Done)
 }

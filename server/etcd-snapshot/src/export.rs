@@ -14,7 +14,7 @@ use bytes::Bytes;
 use etcd_auth::{AuthStore, Catalog, Password};
 use prost::Message;
 use protocol::{Filter, KeyRange, LeaseStatus, RangeItem, Scan};
-use state::{Grant, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Verb};
+use state::{Grant, LOG_KEYS, LogRecord, RESERVED_KEYS, Record, ResourceKind, Verb};
 
 use self::histogram::Histogram;
 use self::leases::LeaseTable;
@@ -29,6 +29,9 @@ mod window;
 
 /// The approximate size of the pieces that [`Export::next`] returns.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// The number of keys that one request reads in the search for a log.
+const LOG_SEARCH_KEYS: u32 = 16;
 
 /// A cluster to export.
 pub trait Source {
@@ -61,7 +64,7 @@ pub struct ScanPage {
 /// The parameters of an export.
 #[derive(Clone, Copy, Debug)]
 pub struct ExportOptions {
-    /// The current time in Unix milliseconds, which converts expiry times to TTLs.
+    /// The cluster time in Unix milliseconds, which converts expiry times to TTLs.
     pub now_ms: u64,
     /// The memory for sorting keys. The export scans the cluster once per window.
     pub window_bytes: usize,
@@ -92,6 +95,10 @@ pub struct ExportSummary {
     pub omitted_keys: u64,
     /// The number of znodes, which the file omits.
     pub omitted_znodes: u64,
+    /// Whether the cluster has logs, which the file omits.
+    pub omits_logs: bool,
+    /// The number of quotas, which the file omits.
+    pub omitted_quotas: u64,
     /// The number of native tokens, which the file omits.
     pub omitted_tokens: u64,
     /// The number of permissions that etcd cannot express, such as those on locks.
@@ -129,13 +136,23 @@ enum Stage {
 impl ExportSummary {
     /// What to do about [`ExportSummary::omissions`].
     pub const ADVICE: &str =
-        "`holdfast backup save` includes znodes and all data of users and roles";
+        "`holdfast backup save` includes logs, znodes, quotas and all data of users and roles";
 
     /// Describes the data that the file omits, if there is any.
     pub fn omissions(&self) -> Option<String> {
+        self.describe(self.omitted_keys)
+    }
+
+    /// Describes the data that the file omits although a backup has it, if there is any.
+    pub fn losses(&self) -> Option<String> {
+        self.describe(0)
+    }
+
+    fn describe(&self, ephemeral_keys: u64) -> Option<String> {
         let kinds = [
             (self.omitted_znodes, "znode", ""),
-            (self.omitted_keys, "ephemeral key", " of native sessions"),
+            (ephemeral_keys, "ephemeral key", " of native sessions"),
+            (self.omitted_quotas, "quota", ""),
             (self.omitted_tokens, "token", ""),
             (self.omitted_permissions, "permission", " without an equivalent in etcd"),
             (self.users_without_password.len() as u64, "password", " that etcd cannot verify"),
@@ -144,7 +161,9 @@ impl ExportSummary {
             (count > 0)
                 .then(|| format!("{count} {noun}{}{rest}", if count == 1 { "" } else { "s" }))
         };
-        let parts: Vec<_> = kinds.into_iter().filter_map(describe).collect();
+        let logs = self.omits_logs.then(|| "all logs".to_owned());
+        let parts: Vec<_> =
+            logs.into_iter().chain(kinds.into_iter().filter_map(describe)).collect();
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 }
@@ -154,18 +173,20 @@ impl<S: Source> Export<S> {
     pub async fn begin(mut source: S, options: ExportOptions) -> Result<Export<S>, S::Error> {
         let logs = Scan::new(KeyRange::between(LOG_KEYS, RESERVED_KEYS));
         let ScanPage { revision, items, .. } =
-            source.scan(Scan { limit: 1, keys_only: true, ..logs }).await?;
+            source.scan(Scan { limit: 1, keys_only: true, ..logs.clone() }).await?;
         // Without the root key, the keys in the range of logs belong to an application.
-        let has_logs = items.first().is_some_and(|item| *item.key == *LOG_KEYS);
+        let has_root = items.first().is_some_and(|item| *item.key == *LOG_KEYS);
         let range =
-            KeyRange::between(Bytes::new(), if has_logs { LOG_KEYS } else { RESERVED_KEYS });
+            KeyRange::between(Bytes::new(), if has_root { LOG_KEYS } else { RESERVED_KEYS });
+        let omits_logs = has_root && has_log(&mut source, Scan { revision, ..logs }).await?;
         let counter = source.counter().await?;
         // The lease list covers `revision` as long as that revision is readable, which the scans
         // that follow confirm.
         let mut leases = LeaseTable::new(source.leases().await?, options.now_ms);
         let (auth_store, users) = read_users(&mut source, revision, options.with_users).await?;
 
-        let mut summary = ExportSummary { revision, omitted_znodes: options.znodes, ..users };
+        let mut summary =
+            ExportSummary { revision, omits_logs, omitted_znodes: options.znodes, ..users };
         let (mut histogram, mut window) =
             (Histogram::default(), SortWindow::new(options.window_bytes));
         let mut keys_size = BucketSize::default();
@@ -186,16 +207,11 @@ impl<S: Source> Export<S> {
         }
 
         let exported_leases = leases.exported();
-        let omissions = match (summary.omissions(), has_logs) {
-            (Some(others), true) => Some(format!("all logs, {others}")),
-            (None, true) => Some("all logs".to_owned()),
-            (others, false) => others,
-        };
         let writer = buckets::begin(
             revision,
             counter,
             options.storage_version,
-            omissions,
+            summary.omissions(),
             &exported_leases,
             &auth_store,
             keys_size,
@@ -220,11 +236,6 @@ impl<S: Source> Export<S> {
     /// Describes the complete file.
     pub fn summary(&self) -> &ExportSummary {
         &self.summary
-    }
-
-    /// Returns whether the cluster has logs, which the file omits.
-    pub fn omits_logs(&self) -> bool {
-        self.range.end.as_deref() == Some(LOG_KEYS)
     }
 
     /// Returns the next piece of the file, or `None` at its end. The last piece is the digest.
@@ -315,6 +326,23 @@ async fn next_page<S: Source>(
     Ok(Some(items))
 }
 
+/// Returns whether `keys` has a log. The range can also hold only the markers of deleted logs.
+async fn has_log<S: Source>(source: &mut S, keys: Scan) -> Result<bool, S::Error> {
+    let is_of_log = |RangeItem { key, item }: &RangeItem| {
+        let record = LogRecord::decode(key, &item.value).map(|(_, record)| record);
+        matches!(record, Some(LogRecord::Batch { .. } | LogRecord::Head { is_deleted: false, .. }))
+    };
+    let mut scan = Scan { limit: LOG_SEARCH_KEYS, ..keys };
+    loop {
+        let ScanPage { items, more, .. } = source.scan(scan.clone()).await?;
+        if items.iter().any(is_of_log) {
+            return Ok(true);
+        }
+        let Some(last) = items.last().filter(|_| more) else { return Ok(false) };
+        scan.range = scan.range.after(&last.key);
+    }
+}
+
 /// Reads the users and roles, and summarizes them.
 async fn read_users<S: Source>(
     source: &mut S,
@@ -332,6 +360,7 @@ async fn read_users<S: Source>(
         records.iter().filter(|(key, ..)| Record::of(key).is_some_and(is_counted)).count() as u64
     };
     let omitted_tokens = count(|record| matches!(record, Record::Token { .. }));
+    let omitted_quotas = count(|record| matches!(record, Record::Quota { .. }));
     let omitted_permissions =
         count(|record| matches!(record, Record::Grant { grant, .. } if !is_exported(&grant)));
     let store = Catalog::new(records).export();
@@ -339,6 +368,7 @@ async fn read_users<S: Source>(
     let summary = ExportSummary {
         users: store.users.len() as u64,
         roles: store.roles.len() as u64,
+        omitted_quotas,
         omitted_tokens,
         omitted_permissions,
         users_without_password: native.map(|user| user.name.clone()).collect(),

@@ -17,6 +17,10 @@ pub type MetricsPage = Arc<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>
 pub struct Options {
     /// The URLs at which etcd clients reach this node.
     pub advertise: Vec<String>,
+    /// Whether the Snapshot call omits logs and znodes instead of failing.
+    pub partial_snapshots: bool,
+    /// Whether the Snapshot call sends plaintext although the node encrypts its data.
+    pub plaintext_snapshots: bool,
     /// The data size above which a write raises a `NOSPACE` alarm, in bytes; 0 for no quota.
     pub quota_bytes: u64,
     /// How long a majority of the voters must have been connected before a membership change.
@@ -38,6 +42,8 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             advertise: Vec::new(),
+            partial_snapshots: false,
+            plaintext_snapshots: false,
             quota_bytes: 0,
             reconfig_stable: Duration::from_secs(5),
             request_bytes_max: 1536 << 10,

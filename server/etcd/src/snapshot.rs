@@ -3,8 +3,6 @@
 //! The file is built from ordinary scans at one revision while it is sent, so it needs no disk
 //! space. Like the scans of a backup, these scans protect their revision from compaction.
 
-use std::time::SystemTime;
-
 use etcd_api::{SnapshotRequest, SnapshotResponse};
 use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
 use futures_util::stream;
@@ -27,36 +25,42 @@ const DIGEST_BYTES: u64 = 32;
 /// The root, `/zookeeper` and its two children, which every tree has.
 const BUILT_IN_ZNODES: u64 = 4;
 
+const PARTIAL: &str = "the cluster has logs or znodes, which an etcd snapshot omits; use `holdfast \
+    backup save`, or set --etcd-partial-snapshots on the nodes for snapshots of the keys alone";
+const PLAINTEXT: &str = "the node encrypts its data, but an etcd snapshot is plaintext; use \
+    `holdfast backup save --key-file FILE`, or set --etcd-plaintext-snapshots on the nodes";
+
 pub(crate) async fn snapshot(
     call: Call,
     _: SnapshotRequest,
 ) -> Result<Responses<SnapshotResponse>, Status> {
     call.require_admin().await?;
     let memory = call.memory().reserve(WINDOW_BYTES)?;
+    let node = Node(call);
+    let settings = node.0.options();
+    let (may_be_partial, may_be_plaintext) =
+        (settings.partial_snapshots, settings.plaintext_snapshots);
+    if !may_be_plaintext && node.figure("data_encrypted").await? > 0 {
+        return Err(Status::constant(Code::FailedPrecondition, PLAINTEXT));
+    }
     let options = ExportOptions {
-        now_ms: now_ms(),
+        now_ms: node.figure("clock_ms").await?,
         window_bytes: WINDOW_BYTES,
         with_users: true,
         storage_version: CLUSTER_VERSION,
-        znodes: Znodes::of(call.service()).stats().znodes.saturating_sub(BUILT_IN_ZNODES),
+        znodes: Znodes::of(node.0.service()).stats().znodes.saturating_sub(BUILT_IN_ZNODES),
     };
-    let export = Export::begin(Node(call), options).await?;
+    let export = Export::begin(node, options).await?;
     let summary = export.summary();
+    if !may_be_partial && (summary.omits_logs || summary.omitted_znodes > 0) {
+        return Err(Status::constant(Code::FailedPrecondition, PARTIAL));
+    }
     if let Some(omitted) = summary.omissions() {
         let users = summary.users_without_password.join(", ");
         tracing::warn!(users, "the etcd snapshot omits {omitted}; {}", ExportSummary::ADVICE);
     }
-    if export.omits_logs() {
-        tracing::warn!("the etcd snapshot omits all logs; {}", ExportSummary::ADVICE);
-    }
-    // The version is the only text of a response that `etcdctl snapshot save` prints. Semantic
-    // versioning ignores what follows the plus sign.
-    let version = match summary.omitted_znodes {
-        0 => CLUSTER_VERSION.to_owned(),
-        _ => format!("{CLUSTER_VERSION}+snapshot-omits-znodes"),
-    };
     let remaining_bytes = summary.file_bytes - DIGEST_BYTES;
-    let transfer = Transfer { export, remaining_bytes, version, _memory: memory };
+    let transfer = Transfer { export, remaining_bytes, _memory: memory };
     Ok(Box::pin(stream::try_unfold(transfer, Transfer::next)))
 }
 
@@ -64,7 +68,6 @@ pub(crate) async fn snapshot(
 struct Transfer {
     export: Export<Node>,
     remaining_bytes: u64,
-    version: String,
     /// Charges the export's window to the node's memory budget.
     _memory: Charge,
 }
@@ -78,7 +81,7 @@ impl Transfer {
             header: None,
             remaining_bytes: self.remaining_bytes,
             blob,
-            version: self.version.clone(),
+            version: CLUSTER_VERSION.to_owned(),
         };
         Ok(Some((response, self)))
     }
@@ -86,6 +89,16 @@ impl Transfer {
 
 /// This node, as the source of an export.
 struct Node(Call);
+
+impl Node {
+    async fn figure(&self, name: &str) -> Result<u64, Status> {
+        let reply = self.0.execute(Request::Figures).await?.response;
+        let OpResult::Response(Response::Figures(figures)) = reply else {
+            return Err(unexpected_reply());
+        };
+        Ok(figures.iter().find(|it| it.name == name).map_or(0, |it| it.value))
+    }
+}
 
 impl Source for Node {
     type Error = Status;
@@ -114,17 +127,8 @@ impl Source for Node {
     }
 
     async fn counter(&mut self) -> Result<u64, Status> {
-        let reply = self.0.execute(Request::Figures).await?.response;
-        let OpResult::Response(Response::Figures(figures)) = reply else {
-            return Err(unexpected_reply());
-        };
-        Ok(figures.iter().find(|it| it.name == "fencing_token").map_or(0, |it| it.value))
+        self.figure("fencing_token").await
     }
-}
-
-fn now_ms() -> u64 {
-    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn unexpected_reply() -> Status {

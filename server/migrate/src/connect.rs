@@ -1,10 +1,9 @@
-//! Connects an import to its source, and loads the certificates and passwords for that.
+//! Connects an import to its source, and loads the certificates for that.
 
 use std::io;
 use std::path::Path;
 
 use ctl::outcome::Failure;
-use ctl::secret;
 use tls::{Connector, IdentityFiles, Stream};
 use tokio::net::TcpStream;
 
@@ -25,19 +24,4 @@ pub(crate) fn connector(
 ) -> Result<Connector, Failure> {
     let identity = identity.map(|(cert, key)| IdentityFiles { cert: cert.into(), key: key.into() });
     Connector::new(cacert, identity.as_ref()).map_err(|error| Failure::failed(error.to_string()))
-}
-
-/// Returns the name and the password of a user of `system`. The password comes from
-/// `password_file`, from a `user` of the form `NAME:PASSWORD`, or from a prompt.
-pub(crate) fn name_and_password(
-    system: &str,
-    user: &str,
-    password_file: Option<&Path>,
-) -> Result<(String, String), Failure> {
-    let (name, password) = match (password_file, user.split_once(':')) {
-        (Some(path), _) => (user, secret::from_file(path)?),
-        (None, Some((name, password))) => (name, password.to_owned()),
-        (None, None) => (user, secret::prompt_password(&format!("{system} password of {user}"))?),
-    };
-    Ok((name.to_owned(), password))
 }

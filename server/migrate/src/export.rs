@@ -4,7 +4,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use backup::{Progress, RETRY_TIMEOUT, Target, Unfinished, count_logs};
+use backup::{NodeFigures, PlaintextArgs, Progress, RETRY_TIMEOUT, Target, Unfinished, count_logs};
 use clap::Subcommand;
 use client::{BulkClient, Client, KeyRange, Scan};
 use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
@@ -25,8 +25,10 @@ Writes all keys at one revision as an etcd snapshot file, with their revisions, 
 roles. `etcdutl snapshot restore` of etcd 3.6 or later creates an etcd data directory from the \
 file, and `holdfast import etcd` reads it, too.
 
-A key with a TTL gets a lease. Logs, locks, znodes, the ephemeral keys of native sessions, tokens \
-and permissions on locks are omitted. etcd verifies only passwords that were set through the etcd API; the other users need a new password.
+A key with a TTL gets a lease. Like a backup, the file has no locks and no ephemeral keys of native \
+sessions. etcd cannot store logs, znodes, quotas, tokens, permissions on locks, or passwords that \
+were not set through the etcd API. If the cluster has any, the command fails unless --partial is \
+given.
 
 If FILE is `-`, the snapshot is written to stdout.";
 
@@ -61,6 +63,11 @@ struct EtcdArgs {
     /// Omit users and roles, so that etcd starts with authentication disabled
     #[arg(long)]
     without_users: bool,
+    /// Omit the data that etcd cannot store, such as logs and znodes, instead of failing
+    #[arg(long)]
+    partial: bool,
+    #[command(flatten)]
+    plaintext: PlaintextArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -78,10 +85,6 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         ControlFlow::Break(exit) => return Ok(exit),
     };
     warn_of_losses(&summary);
-    if logs > 0 {
-        let logs = counted(logs, "log");
-        notice(&format!("warning: the file omits {logs}; `holdfast backup save` includes logs"));
-    }
     if is_file {
         report(&summary, logs, args.output.format)?;
     }
@@ -93,20 +96,20 @@ async fn export(args: &EtcdArgs, target: &mut Target) -> Result<(ExportSummary, 
     let client = args.connect.cluster()?.client;
     // The first reads have the user's `--timeout`, so that a cluster without a quorum fails the
     // command before the longer timeout of the scans.
-    match Unfinished::visible(&client, 0).await.map_err(explain)? {
-        Some(unfinished) if unfinished.is_blocking() => {
-            return Err(Unfinished::refuse("an export"));
-        }
-        Some(_) => notice("warning: the cluster holds an unfinished restore or import"),
-        None => {}
+    if let Some(unfinished) = Unfinished::visible(&client, 0).await.map_err(explain)? {
+        return Err(unfinished.refuse("an export"));
     }
     let keys = client.count(0, KeyRange::all()).await.map_err(explain)?.count;
-    let znodes = omitted_znodes(&client).await?;
+    let figures = NodeFigures::read(&client).await?;
+    args.plaintext.check(&figures, "the file").map_err(|failure| {
+        failure.hint("etcd's format has no encryption; pass --plaintext, and protect the file")
+    })?;
+    let znodes = omitted_znodes(&client, args.partial).await?;
     let timeout = client.timeout().max(RETRY_TIMEOUT);
     let bulk = args.connect.target()?.bulk_client(timeout);
     let cluster = Cluster { client: client.with_timeout(timeout), bulk };
     let options = ExportOptions {
-        now_ms: Clock::start().wall_ms(),
+        now_ms: figures.lowest("clock_ms").unwrap_or_else(|| Clock::start().wall_ms()),
         window_bytes: WINDOW_BYTES,
         with_users: !args.without_users,
         storage_version: STORAGE_VERSION_MIN,
@@ -116,7 +119,11 @@ async fn export(args: &EtcdArgs, target: &mut Target) -> Result<(ExportSummary, 
     let keys = counted(keys, "key");
     progress.show_text(&keys);
     let mut export = Export::begin(cluster, options).await?;
-    let logs = if export.omits_logs() { count_logs(&client).await.map_err(explain)? } else { 0 };
+    if let Some(omitted) = export.summary().losses().filter(|_| !args.partial) {
+        return Err(refuse_partial(&omitted));
+    }
+    let logs =
+        if export.summary().omits_logs { count_logs(&client).await.map_err(explain)? } else { 0 };
     let (mut written, total) = (0, export.summary().file_bytes);
     while let Some(piece) = export.next().await? {
         target.write_all(&piece).map_err(target.failure())?;
@@ -170,15 +177,24 @@ fn explain(error: client::Error) -> Failure {
         )
 }
 
-/// Counts the znodes, for which etcd has no equivalent. Warns if the user may not count them.
-async fn omitted_znodes(client: &Client) -> Result<u64, Failure> {
+/// Counts the znodes, for which etcd has no equivalent. A user who may not count them needs
+/// `may_be_partial`.
+async fn omitted_znodes(client: &Client, may_be_partial: bool) -> Result<u64, Failure> {
     match count_znodes(client).await {
         Err(failure) if failure.code == Some(ErrorCode::PermissionDenied) => {
+            if !may_be_partial {
+                return Err(refuse_partial("any znodes and quotas, which this user may not read"));
+            }
             notice("warning: the file omits any znodes; `holdfast backup save` includes them");
             Ok(0)
         }
         result => result,
     }
+}
+
+fn refuse_partial(omitted: &str) -> Failure {
+    Failure::failed(format!("the file would omit {omitted}"))
+        .hint(format!("{}; --partial exports the rest", ExportSummary::ADVICE))
 }
 
 fn warn_of_losses(summary: &ExportSummary) {
@@ -214,6 +230,7 @@ fn report(summary: &ExportSummary, logs: u64, format: Format) -> Result<bool, Fa
             "omitted_keys": summary.omitted_keys,
             "omitted_logs": logs,
             "omitted_znodes": summary.omitted_znodes,
+            "omitted_quotas": summary.omitted_quotas,
             "omitted_tokens": summary.omitted_tokens,
             "omitted_permissions": summary.omitted_permissions,
             "users_without_password": summary.users_without_password,

@@ -40,8 +40,9 @@ const CLEAR_LONG_ABOUT: &str = "\
 Accepts the data of an unfinished restore or import as it is. No key is deleted, and the cluster \
 serves clients again. A command that is still writing fails.
 
-Keys, znodes and leases may be missing. Users are written last, so the cluster may have no \
-authentication. To get the complete data, run the interrupted command again with --restart.";
+Keys, znodes, leases and users may be missing. Users are written last, so the command fails if the \
+source may have had users, unless the cluster already requires authentication. To get the complete \
+data, run the interrupted command again with --restart.";
 
 const CLEAR_AFTER_HELP: &str = "\
 Examples:
@@ -74,7 +75,7 @@ enum Action {
     Status(Box<MarkerArgs>),
     /// Serve the data of an unfinished restore or import as it is
     #[command(long_about = CLEAR_LONG_ABOUT, after_help = CLEAR_AFTER_HELP)]
-    Clear(Box<MarkerArgs>),
+    Clear(Box<ClearArgs>),
 }
 
 #[derive(Debug, clap::Args)]
@@ -83,6 +84,15 @@ struct MarkerArgs {
     connect: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct ClearArgs {
+    /// Serve the data without authentication, although its source may have had users
+    #[arg(long)]
+    without_users: bool,
+    #[command(flatten)]
+    marker: MarkerArgs,
 }
 
 /// Runs `holdfast import`.
@@ -111,10 +121,21 @@ async fn status(args: &MarkerArgs) -> Result<Exit, Failure> {
     Ok(if is_unfinished { Exit::ConditionFalse } else { Exit::Done })
 }
 
-async fn clear(args: &MarkerArgs) -> Result<Exit, Failure> {
-    let is_cleared = ImportTarget::connect(&args.connect).await?.clear_marker().await?;
+async fn clear(ClearArgs { without_users, marker: args }: &ClearArgs) -> Result<Exit, Failure> {
+    let target = ImportTarget::connect(&args.connect).await?;
+    // The cluster already serves the data of a marker that does not block.
+    let would_open = target.unfinished().await?.is_some_and(|it| it.is_blocking() && !it.is_open());
+    if would_open && !without_users && !target.requires_authentication().await? {
+        let message = "the source of the data may have required authentication, but this cluster \
+            would serve it to every client; nothing was changed";
+        return Err(Failure::usage(message).hint(
+            "first add an administrator with `holdfast user add NAME --role admin`, or pass \
+             --without-users",
+        ));
+    }
+    let is_cleared = target.clear_marker().await?;
     if is_cleared {
-        notice("warning: keys, znodes, leases and users may be missing; see `holdfast user list`");
+        notice("note: keys, znodes, leases and users may be missing; see `holdfast user list`");
     }
     let mut output = Output::stdout();
     match args.output.format {

@@ -6,5 +6,6 @@ mod connect;
 mod etcd_client;
 pub mod export;
 pub mod import;
+mod password;
 mod timing;
 mod zookeeper_client;

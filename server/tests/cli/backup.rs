@@ -8,6 +8,8 @@ use serde_json::json;
 
 use crate::support::{Dir, Node, SNAPSHOT, dead_endpoint, holdfast, run, run_with_input};
 
+mod users;
+
 /// The golden backup file, which contains the keys `city` and `empty` and one binary key.
 const GOLDEN: &[u8] = include_bytes!("../../backup/tests/golden_backup/backup.hfb");
 

@@ -3,7 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::support::{Node, Run, holdfast, run, run_with_input};
+use kit::cluster::Port;
+
+use crate::support::archive::Archive;
+use crate::support::http::post;
+use crate::support::{Dir, Node, Run, assert_contains, holdfast, run, run_with_input};
 
 fn backup(arguments: &[&str]) -> Run {
     run(holdfast(&["backup"]).args(arguments))
@@ -67,4 +71,28 @@ fn unusable_url_is_rejected_before_any_request() {
     backup(&["save", "ftp://host/a.hfb"]).expect(2, &["unsupported URL scheme `ftp`"]);
     backup(&["save", "s3:/bucket/a.hfb"]).expect(2, &["starts with `s3://`"]);
     backup(&["verify", "file://backups/a.hfb"]).expect(2, &["absolute path"]);
+}
+
+/// Regression: every kind of copy of an encrypted cluster was plaintext, without a word.
+#[test]
+fn copy_of_an_encrypted_cluster_is_plaintext_only_on_request() {
+    let (dir, archive) = (Dir::new(), Archive::new());
+    let (key, url) = (&dir.path("key"), &archive.url());
+    backup(&["keygen", key]).expect(0, &[]);
+    let (node, etcd) = Node::listening(Port::Etcd, &["--data-key-file", key]);
+    let revision = node.put("card", "4111");
+    for copy in [["backup", "save", "-"], ["export", "etcd", "-"], ["backup", "follow", url]] {
+        let refused = node.run(&copy).expect(2, &["encrypts its data", "--plaintext"]);
+        assert!(refused.stdout.is_empty());
+    }
+    let snapshot = |address: &str| post(address, "/v3/maintenance/snapshot", "{}").1;
+    assert_contains(&snapshot(&etcd), &["encrypts its data", "--etcd-plaintext-snapshots"]);
+
+    node.run(&["backup", "save", "-", "--key-file", key]).expect(0, &[]);
+    node.run(&["backup", "save", "-", "--plaintext"]).expect(0, &[]);
+    node.run(&["export", "etcd", "-", "--plaintext"]).expect(0, &[]);
+    archive.follow(&node, &["--plaintext"]).wait_for(revision);
+    let flags = ["--data-key-file", key, "--etcd-plaintext-snapshots"];
+    let (_node, etcd) = Node::listening(Port::Etcd, &flags);
+    assert_contains(&snapshot(&etcd), &["blob"]);
 }

@@ -8,6 +8,8 @@ use state::{LOG_KEYS, RESERVED_KEYS};
 use crate::support::archive::Archive;
 use crate::support::{Dir, Node, Run, SNAPSHOT, holdfast, run, run_with_input, words};
 
+mod safety;
+
 const RETENTION: LogRetention = LogRetention { age_ms: 86_400_000, bytes: 1 << 30 };
 
 /// What a restore must reproduce of a log.
@@ -200,7 +202,7 @@ fn replacing_a_log_undoes_a_trim_and_ends_its_readers_and_producers() {
     assert_eq!(preview.text(), format!("{lines}would create 1 log, skip 1 log\n"));
     restore_live(&node, &backup, "app/", &["--yes"]).expect(4, &["app/orders", "--replace-logs"]);
     restore_live(&node, &backup, "app/", &["--only-missing"]).expect(0, &[]);
-    restore_live(&node, &backup, "app/", &["--replace-logs"]).expect(2, &["replace 1 log"]);
+    restore_live(&node, &backup, "app/orders", &["--replace-logs"]).expect(2, &["replace 1 log"]);
     let counts: Vec<_> = contents(&node).iter().map(|log| log.messages.len()).collect();
     assert_eq!(counts, [1, 1]);
 
@@ -209,7 +211,7 @@ fn replacing_a_log_undoes_a_trim_and_ends_its_readers_and_producers() {
         let mut reader = log.reader(LogStart::Beginning);
         reader.next().await.unwrap();
         let producer = log.producer(ProducerOptions::new().named("shop")).await.unwrap();
-        restore_live(&node, &backup, "app/", &["--replace-logs", "--yes"]).expect(0, &[]);
+        restore_live(&node, &backup, "app/orders", &["--replace-logs", "--yes"]).expect(0, &[]);
         assert_eq!(reader.try_next().await.unwrap_err().code(), ErrorCode::MessagesMissed);
         let receipt = producer.send("late").await.unwrap();
         assert_eq!(receipt.await.unwrap_err().code(), ErrorCode::Fenced);
@@ -241,15 +243,19 @@ fn log_of_another_cluster_is_compared_by_its_messages_and_replaced_only_on_reque
     assert_eq!(contents(&target), contents(&source));
 }
 
+/// Regression: the restore omitted the log, and exited with 0.
 #[test]
-fn log_that_was_being_restored_is_skipped() {
+fn log_that_was_being_restored_is_skipped_only_on_request() {
     let source = Node::start();
     begin_restore(&source, "app/partial");
     append(&source, "app/whole", &["a"]);
-    let backup = source.save();
+    let backup = source.files().write("backup", source.save());
     for flags in [&[][..], &["--into-live", "--prefix", "app/", "--yes"]] {
         let target = Node::start();
-        target.restore(&backup, flags).expect(0, &["warning: skipping log `app/partial`"]);
+        let restore = [&["backup", "restore", &backup], flags].concat();
+        target.run(&restore).expect(1, &["log `app/partial`", "--accept-incomplete"]);
+        assert!(names(&target).is_empty());
+        target.run(&[&restore[..], &["--accept-incomplete"]].concat()).expect(0, &[]);
         assert_eq!(names(&target), ["app/whole"]);
     }
 }
@@ -286,13 +292,16 @@ fn batch_above_the_size_limit_is_reported_with_its_log() {
     target.restore(&backup, &[]).expect(1, &problem);
 }
 
+/// Regression: the export omitted the logs, and exited with 0.
 #[test]
-fn export_omits_logs_with_a_warning() {
+fn export_omits_logs_only_on_request() {
     let [source, target] = [(); 2].map(|()| Node::start());
     source.put("city", "Berlin");
     append(&source, "orders", &["a"]);
     let file = source.files().path("export");
-    let exported = source.run(&["export", "etcd", &file, "-o", "json"]).expect(0, &["omits 1 log"]);
+    source.run(&["export", "etcd", &file]).expect(1, &["would omit all logs", "--partial"]);
+    let exported = source.run(&["export", "etcd", &file, "--partial", "-o", "json"]);
+    let exported = exported.expect(0, &["omits all logs"]);
     assert_eq!([&exported.json()["keys"], &exported.json()["omitted_logs"]], [1, 1]);
     target.run(&["import", "etcd", &file]).expect(0, &["omits all logs"]);
     assert_eq!(target.text(&["range"]), "city\tBerlin\n");

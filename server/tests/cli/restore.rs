@@ -26,9 +26,12 @@ fn catch_up(archive: &Archive, node: &Node) -> (u64, u64) {
     })
 }
 
+fn newest_entry(dir: &Path) -> PathBuf {
+    fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).max().unwrap()
+}
+
 fn newest_change_file(archive: &Archive) -> PathBuf {
-    let newest = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).max();
-    newest(&newest(Path::new(&archive.url())).unwrap().join("changes")).unwrap()
+    newest_entry(&newest_entry(Path::new(&archive.url())).join("changes"))
 }
 
 fn put_all(node: &Node, pairs: &[(&str, &str)]) {
@@ -210,7 +213,8 @@ fn values_at_the_size_limit_are_restored() {
 
     let smaller = Node::start_with(&["--value-bytes-max", "65500"]);
     into_live(&smaller, &backup, &["--prefix", "app/", "--yes"])
-        .expect(1, &["restored 1 key", "`app/big`", "`app/ttl`", "--value-bytes-max"]);
+        .expect(1, &["`app/big`", "nothing was restored", "--value-bytes-max"]);
+    assert_eq!(smaller.text(&["count"]), "0\n");
 }
 
 /// Regression: the backup of one cluster deleted the keys of another without a word.
@@ -242,4 +246,99 @@ fn key_file_may_be_a_pipe() {
         assert_eq!(node.run(&["get", "city"]).text(), "Berlin\n");
         node.run(&["del", "--all"]).expect(0, &[]);
     }
+}
+
+/// Regression: a file that was made from an archive forgot the exclusions, so its restore deleted
+/// the excluded keys. A base did the same.
+#[test]
+fn file_from_an_archive_leaves_excluded_keys_alone() {
+    let (node, archive) = (Node::start(), Archive::new());
+    put_all(&node, &[("app/cache/a", "1"), ("app/saved", "2")]);
+    let _agent = archive.follow(&node, &["--exclude", "app/cache/"]);
+    catch_up(&archive, &node);
+    let made = archive.run("make", &["-"]).expect(0, &["`app/cache/`"]).stdout;
+    let bases = newest_entry(Path::new(&archive.url())).join("base");
+    let mut files = fs::read_dir(bases).unwrap().map(|it| it.unwrap().path());
+    let base = files.find(|path| path.extension().is_some_and(|it| it == "hfb")).unwrap();
+    for backup in [made, fs::read(base).unwrap()] {
+        let verify = &mut holdfast(&words("backup verify - -o json"));
+        assert_eq!(run_with_input(verify, &backup).json()["excluded"], json!(["app/cache/"]));
+        node.text(&["del", "app/saved"]);
+        into_live(&node, &backup, &["--prefix", "app/", "--yes"]).expect(0, &["`app/cache/`"]);
+        assert_eq!(node.text(&["range"]), "app/cache/a\t1\napp/saved\t2\n");
+    }
+}
+
+/// Regression: a restore deleted and overwrote keys, and only then met a quota or lacked a
+/// permission. A dry run reported neither.
+#[test]
+fn prefix_that_cannot_be_restored_is_not_changed() {
+    let node = Node::start();
+    put_all(&node, &[("p/b", "1"), ("p/c", "2"), ("p/d", "3")]);
+    node.files().write("backup", node.save());
+    node.text(&["del", "--all"]);
+    node.put("p/a", "new");
+    node.text(&words("quota set --prefix p/ --keys 2"));
+    node.add_root();
+    node.add_user("app", "app");
+    node.run_as("root", &words("role grant app read --prefix p/")).expect(0, &[]);
+    for (user, problem) in [("root", "would hold 3 keys"), ("app", "may not write")] {
+        for flag in ["--dry-run", "--yes"] {
+            let line = format!("backup restore backup --into-live --prefix p/ {flag}");
+            node.run_as(user, &words(&line)).expect(1, &[problem, "nothing was restored"]);
+        }
+    }
+    assert_eq!(node.run_as("root", &["range"]).text(), "p/a\tnew\n");
+}
+
+/// Regression: a restore that had written some keys ended its error with "not applied".
+#[test]
+fn failure_after_the_first_writes_does_not_deny_them() {
+    let node = Node::start();
+    put_all(&node, &[("p/a", "1"), ("p/b", "2"), ("p/c", "3")]);
+    let backup = node.save();
+    node.text(&["del", "--all"]);
+    node.text(&words("quota set --prefix p/b --keys 0"));
+    let failed = into_live(&node, &backup, &words("--prefix p/ --yes --skip-capacity-check"));
+    let failed = failed.expect(1, &["the restore wrote", "of 3 keys", "quota"]);
+    assert!(!failed.stderr.contains("not applied"), "{failed:?}");
+}
+
+/// Regression: without the permission to advance the positions, a restore only warned.
+#[test]
+fn restore_fails_if_positions_could_repeat() {
+    let (source, target) = (Node::start(), Node::start());
+    for _ in 0..20 {
+        source.put("p/a", "1");
+    }
+    target.files().write("backup", source.save());
+    target.add_root();
+    target.add_user("app", "app");
+    for grant in ["read --prefix p/", "write --name p/a"] {
+        target.run_as("root", &words(&format!("role grant app {grant}"))).expect(0, &[]);
+    }
+    target.run_as("root", &words("put p/a 1")).expect(0, &[]);
+    let restore = |flag| {
+        target.run_as(
+            "app",
+            &[&words("backup restore backup --into-live --prefix p/")[..], &[flag]].concat(),
+        )
+    };
+    for flag in ["--dry-run", "--yes"] {
+        restore(flag).expect(1, &["`p/.holdfast-positions`", "--allow-position-reuse"]);
+    }
+    restore("--allow-position-reuse").expect(0, &[]);
+}
+
+#[test]
+fn dry_run_of_a_whole_restore_checks_the_target_and_changes_nothing() {
+    let (source, target) = (Node::start(), Node::start_with(&["--value-bytes-max", "65536"]));
+    source.put("a", "small");
+    let small = source.save();
+    assert_eq!(target.restore(&small, &["--dry-run"]).text(), "would restore 1 key\n");
+    source.restore(&small, &["--dry-run"]).expect(4, &["empty cluster"]);
+    source.put("b", &"x".repeat(65_537));
+    target.restore(&source.save(), &["--dry-run"]).expect(1, &["key `b` has 65537 bytes"]);
+    target.text(&["import", "status"]);
+    assert_eq!(target.text(&["count"]), "0\n");
 }

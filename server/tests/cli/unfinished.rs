@@ -172,7 +172,7 @@ fn no_hint_suggests_a_restart_while_the_cluster_serves_its_data() {
 fn clear_serves_the_partial_data_and_stops_the_restore() {
     let (backup, node) = (backup(), Node::start());
     let mut stalled = stalled_restore(&node, &backup);
-    node.run(&["import", "clear"]).expect(0, &["may be missing"]);
+    node.run(&["import", "clear", "--without-users"]).expect(0, &["may be missing"]);
     node.run(&["import", "status"]).expect(0, &[]);
     assert_eq!(node.run(&["count"]).text(), "2\n");
     stalled.write(&backup[backup.len() - 1..]);

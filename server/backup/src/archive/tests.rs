@@ -11,7 +11,7 @@ use super::*;
 use crate::audit::{AuditArgs, audit};
 use crate::catalog::{Base, Object};
 use crate::format::changes::{Change, ChangeHeader, ChangeWriter, LeaseState, Stamp};
-use crate::format::{AclRecord, KeyRecord, LeaseRecord, Reader, ZnodeRecord};
+use crate::format::{AclRecord, KeyRecord, LeaseRecord, Omissions, Reader, ZnodeRecord};
 
 const CLUSTER: u128 = 0xc1;
 const PATHS: [&str; 6] = ["/", "/a", "/a b", "/ab", "/a/b", "/a/b/c"];
@@ -157,7 +157,7 @@ impl Fixture {
         let (created_ms, has_tree) = (time_of(revision), revision >= 30);
         let header = Header { cluster: CLUSTER, revision, token: revision, created_ms, has_tree };
         let mut bytes = Vec::new();
-        let mut writer = Writer::begin(&mut bytes, &header).unwrap();
+        let mut writer = Writer::begin(&mut bytes, &header, &Omissions::default()).unwrap();
         let id = lease_at(revision + 1);
         let lease = Record::Lease(LeaseRecord { id, ttl_s: TTL_S, remaining_ms: TTL_S * 1_000 });
         for record in [&lease].into_iter().chain(state.values()) {
@@ -456,7 +456,11 @@ fn exclusions_of_a_base_apply_until_the_next_base() {
         archive.stored.put_exclusions(base, &excluded).unwrap();
         for (revision, is_excluded) in [(10, true), (99, true), (100, false)] {
             let folded = archive.fold(Wanted::Revision(revision), None).unwrap();
-            assert_eq!(folded.excluded.contains(b"x/1"), is_excluded, "revision {revision}");
+            assert_eq!(
+                folded.omissions.excluded.contains(b"x/1"),
+                is_excluded,
+                "revision {revision}"
+            );
         }
         assert_eq!(fixture.problems(true), "");
 

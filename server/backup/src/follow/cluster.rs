@@ -201,15 +201,14 @@ impl Cluster for Remote {
     }
 
     fn save(&mut self, excluded: &[Bytes], to: &mut dyn Write) -> Result<Header, Failure> {
-        let options =
-            SaveOptions { exclude: excluded, show_progress: false, destination: "the archive" };
+        let options = SaveOptions {
+            exclude: excluded,
+            may_be_partial: false,
+            show_progress: false,
+            destination: "the archive",
+        };
         let bulk = self.connect.target()?.bulk_client(self.client.timeout().max(RETRY_TIMEOUT));
         let saved = self.runtime.block_on(save(&self.client, bulk.after_login(), options, to))?;
-        if !saved.is_complete {
-            let failure =
-                Failure::failed("the backup agent may not read the users, roles and znodes");
-            return Err(Failure { code: Some(ErrorCode::PermissionDenied), ..failure });
-        }
         Ok(saved.header)
     }
 }

@@ -22,7 +22,6 @@ use objects::Store;
 use parking_lot::Mutex;
 use protocol::{ErrorCode, Request, Response, SESSION_TTL_MS_DEFAULT};
 use rustix::process::Signal;
-use state::RESERVED_KEYS;
 use support::clock::Clock;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -36,10 +35,14 @@ use super::reader::Reader;
 use super::shared::{Role, Shared, State};
 use super::uploader::Uploader;
 use super::worker::{Fault, Step, Worker};
+use crate::figures::NodeFigures;
 use crate::import::{AGENT_LOCKS, Unfinished};
+use crate::plaintext::PlaintextArgs;
 
 /// How long an agent waits for its last uploads after a signal.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often an agent without a key checks whether a node has begun to encrypt its data.
+const ENCRYPTION_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The least time between two log lines about the failures of one job.
 const LOG_EVERY_MS: u64 = 30_000;
 /// The scheduling priority of the verification, which must not slow down a node on this machine.
@@ -52,6 +55,7 @@ pub(super) struct Supervisor {
     pub(super) store: Store,
     pub(super) settings: Settings,
     pub(super) state: Arc<Mutex<State>>,
+    pub(super) plaintext: PlaintextArgs,
 }
 
 /// Reports the failures of one job, and computes its backoff.
@@ -80,6 +84,7 @@ impl Supervisor {
         let (mut ended, mut session) = (self.spawn_workers(&shared)?, None);
         let outcome = tokio::select! {
             Err(failure) = self.compete(&mut session) => Err(failure),
+            failure = self.watch_encryption() => Err(failure),
             Some(outcome) = ended.recv() => outcome,
             _ = signals.next() => Ok(()),
         };
@@ -187,11 +192,31 @@ impl Supervisor {
             Response::Status(status) => status.cluster_id,
             other => return Err(Fault::Fatal(unexpected(&other))),
         };
+        self.check_encryption().await?;
         let (store, settings) = (self.store.clone(), self.settings.clone());
         let shared = Shared::new(cluster, store, settings, Arc::clone(&self.state));
         let shared = Arc::new(shared.map_err(Fault::Fatal)?);
         let list = move || shared.list(Clock::start().wall_ms()).map(|()| shared);
         spawn_blocking(list).await.expect("the listing does not panic")
+    }
+
+    /// Fails if the archive is plaintext although a node encrypts its data, unless that is allowed.
+    async fn check_encryption(&self) -> Result<(), Fault> {
+        if self.store.keys().is_some() {
+            return Ok(());
+        }
+        let figures = NodeFigures::read(&self.client).await.map_err(Fault::of_cluster)?;
+        self.plaintext.check(&figures, "the archive").map_err(Fault::Fatal)
+    }
+
+    /// Returns once [`Supervisor::check_encryption`] fails for good. The workers report outages.
+    async fn watch_encryption(&self) -> Failure {
+        loop {
+            sleep(ENCRYPTION_CHECK_INTERVAL).await;
+            if let Err(Fault::Fatal(failure)) = self.check_encryption().await {
+                return failure;
+            }
+        }
     }
 
     /// Returns whether the cluster has data that no import or restore is still writing.
@@ -201,10 +226,9 @@ impl Supervisor {
         if !is_finished().await? {
             return Ok(false);
         }
-        let keys =
-            self.client.range_keys(KeyRange::between(Bytes::new(), RESERVED_KEYS), 1).await?;
+        let keys = self.client.range_keys(KeyRange::all(), 1).await?;
         let has_data = !keys.items.is_empty()
-            || crate::logs::has_log_keys(&self.client).await?
+            || crate::logs::count_logs(&self.client).await? > 0
             || count_znodes(&self.client).await? > 0;
         Ok(has_data && is_finished().await?)
     }

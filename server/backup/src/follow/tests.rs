@@ -420,7 +420,9 @@ fn exclusions_are_compared_with_those_of_the_newest_base() {
         reader.step(now_ms).and_then(|_| uploader.step(now_ms)).unwrap();
     }
     let mut archive = Archive::new(&site.store(), site.catalog());
-    assert!(archive.fold(Wanted::Latest, None).unwrap().excluded.contains(SKIPPED.as_bytes()));
+    assert!(
+        archive.fold(Wanted::Latest, None).unwrap().omissions.excluded.contains(SKIPPED.as_bytes())
+    );
     assert_eq!(site.settled().shared.state.lock().counters.bases, 1);
 }
 

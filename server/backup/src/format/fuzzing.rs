@@ -1,7 +1,7 @@
 //! The body of the `backup_decode` fuzz target.
 
 use super::block::{BLOCK_HEADER_BYTES, CHECKSUM_BYTES, checksum};
-use super::{BackupError, HEADER_BYTES, Header, Reader, Record, Writer};
+use super::{BackupError, HEADER_BYTES, Header, Omissions, Reader, Record, Writer};
 
 /// Decodes arbitrary bytes as a backup. If decoding succeeds, checks that the backup survives a
 /// round trip. An odd first byte makes this function repair the checksums first, so that the input
@@ -13,13 +13,19 @@ pub fn backup_decode(data: &[u8]) {
         fix_checksums(&mut backup);
     }
     let Ok((header, records)) = read(&backup) else { return };
-    let mut again = Vec::new();
-    let mut writer = Writer::begin(&mut again, &header).expect("writing to a `Vec` cannot fail");
+    let (mut again, omissions) = (Vec::new(), omissions_of(&backup));
+    let writer = Writer::begin(&mut again, &header, &omissions);
+    let mut writer = writer.expect("writing to a `Vec` cannot fail");
     for record in &records {
         writer.push(record).expect("writing to a `Vec` cannot fail");
     }
     writer.finish().expect("writing to a `Vec` cannot fail");
     assert_eq!(read(&again).expect("a freshly written backup is valid"), (header, records));
+    assert_eq!(omissions_of(&again), omissions);
+}
+
+pub(super) fn omissions_of(backup: &[u8]) -> Omissions {
+    Reader::open(backup).expect("the backup is valid").omissions().clone()
 }
 
 pub(super) fn read(bytes: &[u8]) -> Result<(Header, Vec<Record>), BackupError> {

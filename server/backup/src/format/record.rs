@@ -122,7 +122,7 @@ impl Record {
         }
     }
 
-    /// Appends the record in the format of versions 2 and 3.
+    /// Appends the record in the format of versions 2 to 4.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Record::Lease(it) => {
@@ -141,7 +141,7 @@ impl Record {
         Some(Record::Key(KeyRecord { key, value, expires_ms, ..KeyRecord::default() }))
     }
 
-    /// Takes a record of format version 2 or 3 from `bytes`. Returns `None` if it is malformed.
+    /// Takes a record of format version 2 to 4 from `bytes`. Returns `None` if it is malformed.
     pub(super) fn decode(bytes: &mut Bytes) -> Option<Record> {
         match (bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?) {
             (LEASE_SPACE, LEASE_KIND) => {

@@ -3,8 +3,9 @@ use std::path::Path;
 use znode::{AclEntry, Mode, Permissions};
 
 use super::block::BLOCK_HEADER_BYTES;
-use super::fuzzing::{fix_checksums, read};
+use super::fuzzing::{fix_checksums, omissions_of, read};
 use super::*;
+use crate::fold::Excluded;
 
 const TRAILER_BYTES: usize = 24;
 
@@ -63,9 +64,13 @@ fn tree_records() -> Vec<Record> {
 }
 
 fn backup(records: &[Record]) -> Vec<u8> {
+    backup_with(records, &Omissions::default())
+}
+
+fn backup_with(records: &[Record], omissions: &Omissions) -> Vec<u8> {
     let has_tree = records.iter().any(|record| matches!(record, Record::Znode(_)));
     let mut bytes = Vec::new();
-    let mut writer = Writer::begin(&mut bytes, &Header { has_tree, ..HEADER }).unwrap();
+    let mut writer = Writer::begin(&mut bytes, &Header { has_tree, ..HEADER }, omissions).unwrap();
     for record in records {
         writer.push(record).unwrap();
     }
@@ -150,6 +155,33 @@ fn tree_that_cannot_be_restored_is_rejected() {
 }
 
 #[test]
+fn backup_with_omissions_matches_golden_bytes() {
+    let excluded = Excluded(["cache/", "tmp/"].map(Bytes::from).into());
+    let omissions = Omissions { is_partial: false, excluded };
+    let bytes = backup_with(&tree_records(), &omissions);
+    assert_golden("version_4.hfb", &bytes);
+    assert_eq!(read(&bytes).unwrap(), (Header { has_tree: true, ..HEADER }, tree_records()));
+    assert_eq!(omissions_of(&bytes), omissions);
+
+    let partial = Omissions { is_partial: true, ..Omissions::default() };
+    let bytes = backup_with(&records(), &partial);
+    assert_golden("version_4_partial.hfb", &bytes);
+    assert_eq!((read(&bytes).unwrap(), omissions_of(&bytes)), ((HEADER, records()), partial));
+}
+
+#[test]
+fn malformed_omissions_are_rejected() {
+    let omissions = Omissions { is_partial: true, excluded: Excluded(["a".into()].into()) };
+    // An unknown flag, an empty prefix, and a prefix that ends after its block.
+    for (offset, byte) in [(0, 4), (1, 0), (1, 2)] {
+        let mut bytes = backup_with(&[], &omissions);
+        bytes[HEADER_BYTES + BLOCK_HEADER_BYTES + offset] = byte;
+        fix_checksums(&mut bytes);
+        assert!(rejection(&bytes).contains("malformed list of omissions"));
+    }
+}
+
+#[test]
 fn version_1_stays_readable() {
     let bytes = include_bytes!("../../tests/golden_backup/backup.hfb");
     assert_eq!(read(bytes).unwrap(), (HEADER, version_1_keys().map(Record::Key).to_vec()));
@@ -212,11 +244,11 @@ fn misplaced_valid_blocks_are_rejected() {
 #[test]
 fn unknown_format_version_is_rejected() {
     let mut bytes = backup(&records());
-    bytes[8] = 4;
+    bytes[8] = 5;
     fix_checksums(&mut bytes);
     assert_eq!(
         rejection(&bytes),
-        "the backup has format version 4, but this release reads only versions 1 to 3"
+        "the backup has format version 5, but this release reads only versions 1 to 4"
     );
 }
 

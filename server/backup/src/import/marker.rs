@@ -5,9 +5,9 @@ use client::{Client, Condition, KeyRange, Operation};
 use ctl::connect::needs_upgrade;
 use ctl::outcome::{Exit, Failure};
 use protocol::{ErrorCode, Property, Relation, Request};
-use state::{ImportMarker, Record};
+use state::{ImportMarker, LOG_KEYS, Record};
 
-use super::{ImportTarget, TREE_BIT, application_keys};
+use super::{ID_BITS, ImportTarget, OPEN_BIT, TREE_BIT};
 
 /// The prefix of the locks of backup agents.
 pub(crate) const AGENT_LOCKS: &str = ctl::compact::BACKUP_READERS;
@@ -48,24 +48,24 @@ impl Unfinished {
         self.0.is_some_and(|marker| marker.import & TREE_BIT != 0)
     }
 
-    /// The failure of a command that would copy the incomplete data to `copy`.
-    pub fn refuse(copy: &str) -> Failure {
+    /// Returns whether the imported data is known to need no authentication. An earlier release
+    /// chose all bits of an ID at random, so the unused bits must be clear too.
+    pub fn is_open(self) -> bool {
+        self.0.is_some_and(|marker| marker.import & !(TREE_BIT | ID_BITS) == OPEN_BIT)
+    }
+
+    /// The failure of a command that would copy the incomplete data to `copy`. It does not suggest
+    /// a restart if clients may have written since.
+    pub fn refuse(self, copy: &str) -> Failure {
         let message = format!(
             "the cluster holds an unfinished restore or import, so {copy} would be incomplete"
         );
-        Failure::new(Exit::ConditionFalse, message).hint(
+        Failure::new(Exit::ConditionFalse, message).hint(if self.is_blocking() {
             "wait until that command has finished, or run it again with --restart; `holdfast \
-             import clear` accepts the data as it is",
-        )
-    }
-
-    /// The failure of a backup. It does not suggest a restart if clients may have written since.
-    pub(crate) fn refuse_backup(self) -> Failure {
-        let failure = Unfinished::refuse("a backup");
-        if self.is_blocking() {
-            return failure;
-        }
-        failure.hint("the cluster serves this data; `holdfast import clear` accepts it as complete")
+             import clear` accepts the data as it is"
+        } else {
+            "the cluster serves this data; `holdfast import clear` accepts it as complete"
+        })
     }
 }
 
@@ -88,19 +88,21 @@ impl ImportTarget {
         Ok(deleted.map(|_| true)?)
     }
 
-    /// Returns whether the cluster has no keys, and is kept from an import only by the locks of
+    /// Returns whether the cluster has no keys or logs, and is kept from an import only by the locks of
     /// backup agents.
     pub(crate) async fn has_only_agent_locks(&self) -> Result<bool, Failure> {
         let page = self.client.locks(KeyRange::all(), 0).await?;
         Ok(!page.locks.is_empty()
             && !page.more
             && page.locks.iter().all(|lock| lock.name.starts_with(AGENT_LOCKS.as_bytes()))
-            && self.count_keys().await? == 0)
+            && self.count_keys().await? == 0
+            && self.count_logs().await? == 0)
     }
 
     /// Writes the marker into a cluster without keys. Unlike a first batch, this ignores locks.
     pub(super) async fn place_marker(&self, marker: ImportMarker) -> client::Result<()> {
-        let no_keys = Condition::every(application_keys(), Property::Version, Relation::Equal, 0);
+        let keys = KeyRange::between(Bytes::new(), LOG_KEYS);
+        let no_keys = Condition::every(keys, Property::Version, Relation::Equal, 0);
         let operations = [
             Operation::Require(no_keys),
             Operation::Require(Condition::absent(marker_key())),
@@ -129,7 +131,9 @@ impl ImportTarget {
     /// ID; the random ID of any other import names no session.
     pub(super) async fn stop_writer(&self, unfinished: Unfinished) -> Result<(), Failure> {
         if let Some(marker) = unfinished.0.filter(|marker| marker.is_blocking()) {
-            self.client.call(Request::SessionClose { session: marker.import & !TREE_BIT }).await?;
+            self.client
+                .call(Request::SessionClose { session: marker.import & !(TREE_BIT | OPEN_BIT) })
+                .await?;
             ctl::steps::record("any running restore was stopped");
         }
         Ok(())

@@ -104,7 +104,7 @@ impl Importer {
 }
 
 /// The path counts twice, because long data follows a key that contains the path.
-pub(crate) fn encoded_bytes_max(write: &Write) -> usize {
+fn encoded_bytes_max(write: &Write) -> usize {
     OVERHEAD_BYTES + write.bytes() + write.to_ref().path().len()
 }
 

@@ -14,7 +14,7 @@ use support::json::insert_bytes;
 use support::text::counted;
 
 use crate::format::changes::Change;
-use crate::format::{Header, Reader, Record};
+use crate::format::{Header, Omissions, Reader, Record};
 use crate::progress::Progress;
 use crate::scratch::{Entries, Scratch, ScratchFile, ScratchWriter};
 use crate::source::{Input, Source};
@@ -61,6 +61,7 @@ pub(super) struct Backup<'a> {
     /// `None` once the trailer has been validated.
     reader: Option<Reader<Input>>,
     header: Header,
+    omissions: Omissions,
     block: VecDeque<Record>,
 }
 
@@ -141,8 +142,12 @@ impl Kind {
 impl<'a> Backup<'a> {
     pub(super) fn open(source: &'a Source) -> Result<Backup<'a>, Failure> {
         let reader = source.reader()?;
-        let header = *reader.header();
-        Ok(Backup { source, reader: Some(reader), header, block: VecDeque::new() })
+        let (header, omissions) = (*reader.header(), reader.omissions().clone());
+        Ok(Backup { source, reader: Some(reader), header, omissions, block: VecDeque::new() })
+    }
+
+    pub(super) fn omissions(&self) -> &Omissions {
+        &self.omissions
     }
 
     /// Returns the next record for which `select` has a result.

@@ -22,6 +22,7 @@ use crate::fold::Excluded;
 use crate::format::changes::Change;
 use crate::format::{KeyRecord, Record};
 use crate::positions::CopiedPositions;
+use crate::preflight::Preflight;
 use crate::{RETRY_TIMEOUT, reserved};
 
 /// The limits on the writes in flight. They leave most of the cluster's capacity to its clients.
@@ -66,6 +67,7 @@ pub(super) async fn compare(
     backup: &mut Backup<'_>,
     logs: &mut Collector<'_>,
     recorder: &mut Recorder,
+    preflight: &mut Preflight,
 ) -> Result<CopiedPositions, Failure> {
     let mut in_scope = |record| match record {
         Record::Key(record) if scope.contains(&record.key) => Some(Ok(record)),
@@ -106,6 +108,9 @@ pub(super) async fn compare(
         let kind = classify(saved.as_ref(), is_leased, item.as_ref(), clock.now_ms());
         if let Some(kind) = kind.filter(|_| item.is_none() || !scope.only_missing) {
             has_leased_key |= is_leased && matches!(kind, Kind::Create | Kind::Overwrite);
+            if matches!(kind, Kind::Create | Kind::Overwrite | Kind::Delete) {
+                preflight.add_key(&name, saved.as_ref(), item.as_ref().map(|it| it.value.len()));
+            }
             let change = saved.map_or_else(|| Change::Delete(name.clone()), Change::Put);
             let seen = item.map_or(0, |item| item.mod_revision);
             recorder.push(&Step { kind, name, seen, changes: vec![change] })?;

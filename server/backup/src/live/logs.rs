@@ -1,4 +1,4 @@
-//! Restores the logs with a name prefix into a running cluster.
+//! Restores the logs with a name prefix, or with given names, into a running cluster.
 //!
 //! A log is restored as a whole or not at all: changing single batches would remove messages
 //! without an error for their readers. Logs that the backup lacks are left alone. The logs' keys are
@@ -9,47 +9,59 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use client::{Client, KeyRange, LogReader, Message};
 use ctl::connect::escaped;
-use ctl::outcome::Failure;
-use protocol::{Batch, CursorKind, ErrorCode, LogStart, LogStatus, StoredBatch};
-use state::LOG_KEYS;
+use ctl::outcome::{Exit, Failure};
+use ctl::shell;
+use protocol::{Batch, ErrorCode, LogRetention, LogStart, LogStatus, StoredBatch};
+use state::{LOG_KEYS, LogRecord};
 
-use super::difference::{Applied, Kind, Recorder, Step, Steps};
+use super::difference::{Applied, Backup, Kind, Recorder, Step, Steps};
 use crate::RETRY_TIMEOUT;
 use crate::fold::Excluded;
-use crate::format::KeyRecord;
-use crate::logs::{self, Head, LogDecoder, LogRestorer, Part};
+use crate::format::{KeyRecord, Record};
+use crate::logs::{self, LogDecoder, LogRestorer, LogSummary, Part};
+use crate::preflight::{Preflight, nothing_restored};
 use crate::scratch::{Entries, Scratch, ScratchFile, ScratchWriter};
+
+/// The logs of the backup that the user has asked for.
+pub(super) enum Selection {
+    Prefix(Bytes),
+    /// `new_name` requires that there is only one name.
+    Names {
+        names: Vec<Bytes>,
+        new_name: Option<Bytes>,
+    },
+}
 
 /// Collects the backup's logs that the restore may change.
 pub(super) struct Collector<'a> {
-    prefix: Bytes,
+    selection: Selection,
     excluded: &'a Excluded,
     scratch: Scratch,
     /// The keys of the logs, each with the index of its log as its number.
     file: ScratchWriter,
     /// Whether the backup has the root key, without which the keys that follow are not logs.
     has_root: bool,
+    /// The name in the last marker of a deleted log.
+    deleted: Bytes,
     decoder: LogDecoder,
     logs: Vec<Saved>,
 }
 
 /// The collected logs, with what the restore does about each.
 pub(super) struct Plan {
+    selection: Selection,
     scratch: Scratch,
     file: ScratchFile,
     logs: Vec<Saved>,
 }
 
-/// The summary of a log in the backup.
+/// A log in the backup.
 #[derive(Default)]
 struct Saved {
+    name_in_backup: Bytes,
+    /// The name in the cluster.
     name: Bytes,
-    head: Head,
-    /// The position of the last batch, or 0.
-    last: u64,
-    batch_bytes_max: usize,
-    producers: u64,
-    consumers: BTreeMap<Bytes, u64>,
+    summary: LogSummary,
     /// `None` if the log is equal to the cluster's, or incomplete.
     kind: Option<Kind>,
 }
@@ -68,69 +80,147 @@ struct Comparison {
     is_equal: bool,
 }
 
+impl Selection {
+    fn contains(&self, log: &[u8]) -> bool {
+        match self {
+            Selection::Prefix(prefix) => log.starts_with(prefix),
+            Selection::Names { names, .. } => names.iter().any(|name| **name == *log),
+        }
+    }
+
+    /// Returns whether the user has given the whole name of `log`.
+    fn names_exactly(&self, log: &Bytes) -> bool {
+        !matches!(self, Selection::Prefix(prefix) if prefix != log)
+    }
+
+    fn name_in_cluster(&self, log: &Bytes) -> Bytes {
+        let Selection::Names { new_name: Some(name), .. } = self else { return log.clone() };
+        name.clone()
+    }
+
+    /// Lists the cluster's logs that the restore may change.
+    async fn list(&self, client: &Client) -> Result<BTreeMap<Bytes, LogStatus>, Failure> {
+        let ranges = match self {
+            Selection::Prefix(prefix) => vec![KeyRange::prefix(prefix.clone())],
+            Selection::Names { names, .. } => {
+                names.iter().map(|name| KeyRange::key(self.name_in_cluster(name))).collect()
+            }
+        };
+        let mut found = BTreeMap::new();
+        for range in ranges {
+            found.extend(
+                logs::list(client, range).await?.into_iter().map(|it| (it.name.clone(), it)),
+            );
+        }
+        Ok(found)
+    }
+}
+
 impl<'a> Collector<'a> {
     pub(super) fn new(
-        prefix: Bytes,
+        selection: Selection,
         excluded: &'a Excluded,
         scratch: &Scratch,
     ) -> Result<Collector<'a>, Failure> {
         let file = scratch.create().map_err(|error| scratch.failure(&error))?;
         let (scratch, decoder, logs) = (scratch.clone(), LogDecoder::default(), Vec::new());
-        Ok(Collector { prefix, excluded, scratch, file, has_root: false, decoder, logs })
+        Ok(Collector {
+            selection,
+            excluded,
+            scratch,
+            file,
+            has_root: false,
+            deleted: Bytes::new(),
+            decoder,
+            logs,
+        })
     }
 
     /// Takes the backup's next key in the range that stores logs.
     pub(super) fn push(&mut self, record: &KeyRecord) -> Result<(), Failure> {
         let KeyRecord { key, value, .. } = record;
         self.has_root |= **key == *LOG_KEYS;
-        let Some((name, _)) = state::LogRecord::decode(key, value) else { return Ok(()) };
-        if !self.has_root || !name.starts_with(&self.prefix) || self.excluded.contains(name) {
+        let Some((name, record)) = LogRecord::decode(key, value) else { return Ok(()) };
+        if let LogRecord::Head { is_deleted: true, .. } = record {
+            self.deleted = Bytes::copy_from_slice(name);
+        }
+        let is_log = self.has_root && *self.deleted != *name;
+        if !is_log || !self.selection.contains(name) || self.excluded.contains(name) {
             return Ok(());
         }
-        if self.logs.last().is_none_or(|log| *log.name != *name) {
-            self.logs.push(Saved { name: Bytes::copy_from_slice(name), ..Saved::default() });
+        if self.logs.last().is_none_or(|log| *log.name_in_backup != *name) {
+            let name_in_backup = Bytes::copy_from_slice(name);
+            let name = self.selection.name_in_cluster(&name_in_backup);
+            self.logs.push(Saved { name_in_backup, name, ..Saved::default() });
         }
         let index = self.logs.len() - 1;
         if let Some((_, part)) = self.decoder.decode(key, value)? {
-            self.logs[index].add(part);
+            self.logs[index].summary.add(part);
         }
         self.file.push(key, index as u64, value).map_err(|error| self.scratch.failure(&error))
+    }
+
+    /// Takes all remaining logs of the backup.
+    pub(super) fn read_all(&mut self, backup: &mut Backup<'_>) -> Result<(), Failure> {
+        let failure = backup.find(|record| match record {
+            Record::Key(record) if record.key.starts_with(LOG_KEYS) => self.push(&record).err(),
+            Record::Key(_) | Record::Lease(_) | Record::Acl(_) | Record::Znode(_) => None,
+        });
+        failure?.map_or(Ok(()), Err)
     }
 
     /// Records the difference between the collected logs and the cluster.
     pub(super) async fn compare(
         self,
         client: &Client,
-        replace: bool,
+        may_replace: bool,
         recorder: &mut Recorder,
+        preflight: &mut Preflight,
     ) -> Result<Plan, Failure> {
-        let Collector { prefix, scratch, file, decoder, logs, .. } = self;
+        let Collector { selection, scratch, file, decoder, logs, .. } = self;
         decoder.finish()?;
         let file = file.finish().map_err(|error| scratch.failure(&error))?;
-        let mut plan = Plan { scratch, file, logs };
+        let mut plan = Plan { selection, scratch, file, logs };
+        plan.require_named_logs()?;
         if plan.logs.is_empty() {
             return Ok(plan);
         }
-        let current = logs::list(client, KeyRange::prefix(prefix)).await?;
-        let current: BTreeMap<_, _> = current.iter().map(|it| (&it.name, it)).collect();
-        let different = if replace { Kind::ReplaceLog } else { Kind::LogExists };
-        for log in &mut plan.logs {
-            if log.head.is_restoring {
-                logs::warn_of_incomplete_log(&log.name);
+        let current = plan.selection.list(client).await?;
+        let different = if may_replace { Kind::ReplaceLog } else { Kind::LogExists };
+        for Saved { name_in_backup, name, summary, kind } in &mut plan.logs {
+            if summary.head.is_restoring {
+                logs::check_unfinished(name_in_backup, preflight.args())?;
                 continue;
             }
-            log.kind = match current.get(&log.name).filter(|status| !status.is_restoring) {
+            if preflight.args().without_retention {
+                summary.head.retention = LogRetention::default();
+            }
+            *kind = match current.get(name).filter(|status| !status.is_restoring) {
                 None => Some(Kind::CreateLog),
-                Some(status) => (!log.matches(status)).then_some(different),
+                Some(status) => (!summary.matches(status)).then_some(different),
             };
         }
         for index in plan.logs_with_other_messages(client).await? {
             plan.logs[index].kind = Some(different);
         }
-        for Saved { name, kind, .. } in &plan.logs {
-            if let Some(kind) = *kind {
-                recorder.push(&Step { kind, name: name.clone(), seen: 0, changes: Vec::new() })?;
+        for log @ Saved { name, summary, kind, .. } in &plan.logs {
+            let Some(kind) = *kind else { continue };
+            if kind == Kind::ReplaceLog && !plan.selection.names_exactly(name) {
+                return Err(unnamed_replacement(name));
             }
+            if log.is_written() {
+                let mut replaced = None;
+                if let Some(status) = current.get(name) {
+                    let size = logs::stored_size(client, status).await?;
+                    if status.is_restoring {
+                        preflight.discard_log(name, size);
+                    } else {
+                        replaced = Some(size);
+                    }
+                }
+                preflight.add_log(name, summary, replaced);
+            }
+            recorder.push(&Step { kind, name: name.clone(), seen: 0, changes: Vec::new() })?;
         }
         Ok(plan)
     }
@@ -142,32 +232,26 @@ impl Plan {
         self.logs.iter().filter(|log| log.kind == Some(Kind::LogExists)).map(|log| &log.name)
     }
 
-    /// Returns whether the restore writes a log.
-    pub(super) fn writes(&self) -> bool {
-        self.logs.iter().any(Saved::is_written)
+    /// Returns the names of the logs that the restore writes.
+    pub(super) fn written(&self) -> Vec<Bytes> {
+        self.logs.iter().filter(|log| log.is_written()).map(|log| log.name.clone()).collect()
     }
 
-    /// Fails unless the cluster, whose size limit is `bytes_max`, can store the logs to be written.
-    pub(super) async fn check(&self, client: &Client, bytes_max: usize) -> Result<(), Failure> {
-        let written = self.logs.iter().filter(|log| log.is_written());
-        let Some(largest) = written.max_by_key(|log| log.batch_bytes_max) else { return Ok(()) };
-        if largest.batch_bytes_max > bytes_max {
-            let problem = logs::oversized_batch(&largest.name, largest.batch_bytes_max, bytes_max);
-            return Err(Failure::failed(format!("{problem}; nothing was restored"))
-                .hint("raise --value-bytes-max on all nodes"));
-        }
-        logs::require_support(client, &largest.name).await
-    }
-
+    /// Writes the logs, and returns their status afterwards.
     pub(super) async fn apply(
         &self,
         client: &Client,
-        bytes_max: usize,
+        preflight: &Preflight,
         steps: &mut Steps<'_>,
         applied: &mut Applied,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<LogStatus>, Failure> {
+        let names = self.written();
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
-        let mut restorer = LogRestorer::new(session.clone(), bytes_max);
+        let mut restorer =
+            LogRestorer::new(session.clone(), preflight.value_bytes_max(), preflight.args());
         let written = async {
             let mut parts = self.parts()?;
             while let Some((index, part)) = parts.next(Saved::is_written)? {
@@ -179,20 +263,31 @@ impl Plan {
         };
         let result = written.await;
         applied.logs = restorer.outcome.restored;
-        for name in restorer.outcome.existing {
-            applied.conflict(name);
+        for name in &restorer.outcome.existing {
+            applied.conflict(name.clone());
         }
-        if result.is_ok() {
-            // If the close fails, the session expires.
-            session.close().await.ok();
-        }
-        result
+        result?;
+        // If the close fails, the session expires.
+        session.close().await.ok();
+        let mut current = self.selection.list(client).await?;
+        let restored = names.iter().filter(|name| !restorer.outcome.existing.contains(name));
+        Ok(restored.filter_map(|name| current.remove(name)).collect())
+    }
+
+    /// Fails if the backup lacks a log that the user has named.
+    fn require_named_logs(&self) -> Result<(), Failure> {
+        let Selection::Names { names, .. } = &self.selection else { return Ok(()) };
+        let is_missing = |name: &&Bytes| self.logs.iter().all(|log| log.name_in_backup != **name);
+        let Some(name) = names.iter().find(is_missing) else { return Ok(()) };
+        let message = format!("the backup has no log `{}`", escaped(name));
+        Err(nothing_restored(Failure::new(Exit::NotFound, message))
+            .hint("check the name, or choose a point before the log was deleted"))
     }
 
     /// Reads the logs whose status matches the backup, and returns the indexes of those that differ
     /// nevertheless. Merges change batches but not messages, so this compares messages.
     async fn logs_with_other_messages(&self, client: &Client) -> Result<Vec<usize>, Failure> {
-        let is_candidate = |log: &Saved| log.kind.is_none() && !log.head.is_restoring;
+        let is_candidate = |log: &Saved| log.kind.is_none() && !log.summary.head.is_restoring;
         let mut different = Vec::new();
         if !self.logs.iter().any(is_candidate) {
             return Ok(different);
@@ -214,7 +309,7 @@ impl Plan {
                         different.push(index);
                     }
                 }
-                Part::Cursor { .. } => {}
+                Part::Cursor { .. } | Part::Fingerprint { .. } => {}
             }
         }
         Ok(different)
@@ -227,30 +322,8 @@ impl Plan {
 }
 
 impl Saved {
-    fn add(&mut self, part: Part) {
-        match part {
-            Part::Batch(batch) => {
-                self.last = batch.position;
-                self.batch_bytes_max = self.batch_bytes_max.max(batch.bytes.len());
-            }
-            Part::Head(head) => self.head = head,
-            Part::Cursor { kind: CursorKind::Producer, .. } => self.producers += 1,
-            Part::Cursor { kind: CursorKind::Consumer, name, progress } => {
-                self.consumers.insert(name, progress);
-            }
-        }
-    }
-
     fn is_written(&self) -> bool {
         matches!(self.kind, Some(Kind::CreateLog | Kind::ReplaceLog))
-    }
-
-    /// Returns whether a log in the cluster is equal to this one, apart from its messages.
-    fn matches(&self, status: &LogStatus) -> bool {
-        status.last == self.last.max(self.head.deleted)
-            && status.retention == self.head.retention
-            && status.producers == self.producers
-            && status.consumers.iter().map(|it| (&it.name, &it.position)).eq(&self.consumers)
     }
 }
 
@@ -283,7 +356,7 @@ impl Comparison {
         while self.is_equal
             && let Some(message) = messages.next(&saved.bytes).map_err(malformed)?
         {
-            if message.position >= log.head.floor {
+            if message.position >= log.summary.head.floor {
                 let value = &saved.bytes[message.value];
                 let found = self.next().await?;
                 self.is_equal =
@@ -303,4 +376,15 @@ impl Comparison {
         }
         Ok(self.messages.pop_front())
     }
+}
+
+fn unnamed_replacement(log: &[u8]) -> Failure {
+    let log = escaped(log);
+    let message = format!(
+        "--replace-logs would discard the newer messages of log `{log}`, which only matches the \
+         prefix"
+    );
+    let name = shell::word(&log);
+    nothing_restored(Failure::usage(message))
+        .hint(format!("name each log to replace instead of a prefix, such as --log {name}"))
 }

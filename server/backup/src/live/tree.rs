@@ -18,6 +18,7 @@ use znode::{Command, Mode, Node, Write, keys, path};
 use super::difference::{Applied, Backup, Kind, Recorder, Step, Steps};
 use crate::format::changes::Change;
 use crate::format::{AclRecord, Record, ZnodeRecord};
+use crate::preflight::Preflight;
 
 const BATCH_ZNODES: usize = 128;
 /// An upper bound on the encoded size of a znode and the guard on its parent, without their paths,
@@ -47,6 +48,7 @@ pub(super) async fn compare(
     top: &[u8],
     backup: &mut Backup<'_>,
     recorder: &mut Recorder,
+    preflight: &mut Preflight,
 ) -> Result<(), Failure> {
     let (parent, (start, end)) = (parent_of(top), keys::descendants(top));
     let mut acls = BTreeMap::new();
@@ -69,7 +71,7 @@ pub(super) async fn compare(
     if tree.node(parent).await?.is_none_or(|node| node.record.mode == Mode::Ephemeral) {
         let parent = escaped(parent);
         return Err(Failure::new(Exit::NotFound, format!("the cluster has no znode `{parent}`"))
-            .hint(format!("restore the parent too: --znode {parent}")));
+            .hint(format!("restore the parent too: --znode {}", ctl::shell::word(&parent))));
     }
     let (mut descendants, mut has_top) = (tree.descendants(top), false);
     let mut scanned = descendants.next().await?;
@@ -86,6 +88,9 @@ pub(super) async fn compare(
         };
         let kind = classify(&znode.record, current);
         if let Some(kind) = kind.filter(|kind| has_top || *kind == Kind::RaiseCounter) {
+            if kind == Kind::Create {
+                preflight.add_znode(&name, znode.data.as_ref().map_or(0, Bytes::len));
+            }
             let changes = acl.map(Change::PutAcl).into_iter().chain([Change::PutZnode(znode)]);
             recorder.push(&Step { kind, name, seen: 0, changes: changes.collect() })?;
         }

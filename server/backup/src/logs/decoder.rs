@@ -1,19 +1,22 @@
 //! Turns the keys that store logs into the parts of each log.
 //!
 //! The keys come from a file, so the decoder checks that each batch has its mark, and each log its
-//! head. The cluster validates the batches and their order.
+//! head. The cluster validates the batches and their order. The marker of a deleted log and its
+//! consumers are no log, and yield no parts.
 
 use bytes::Bytes;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
-use protocol::{CursorKind, LogRetention, StoredBatch};
+use protocol::{CursorKind, Fingerprint, LogRetention, StoredBatch};
 use state::LogRecord;
 
-/// One part of a log. A log has its batches first, then one head, and then its cursors.
+/// One part of a log. A log has its batches first, then one head, its cursors, and then the
+/// fingerprints of its producers.
 pub(crate) enum Part {
     Batch(StoredBatch),
     Head(Head),
     Cursor { kind: CursorKind, name: Bytes, progress: u64 },
+    Fingerprint { name: Bytes, count: u64, fingerprint: Fingerprint },
 }
 
 /// What a log stores about itself.
@@ -33,7 +36,10 @@ pub(crate) struct Head {
 pub(crate) struct LogDecoder {
     /// The current log; empty before the first one.
     log: Bytes,
+    has_batch: bool,
     has_head: bool,
+    /// Whether the head is the marker of a deleted log.
+    is_deleted: bool,
     /// The position and the bytes of a batch whose mark must follow.
     batch: Option<(u64, Bytes)>,
 }
@@ -48,26 +54,35 @@ impl LogDecoder {
         let Some((log, record)) = LogRecord::decode(key, value) else { return Ok(None) };
         if *log != *self.log {
             self.finish()?;
-            (self.log, self.has_head) = (Bytes::copy_from_slice(log), false);
+            self.log = Bytes::copy_from_slice(log);
+            (self.has_batch, self.has_head, self.is_deleted) = (false, false, false);
         }
         let part = match (record, self.batch.take(), self.has_head) {
             (LogRecord::Batch { position }, None, false) => {
-                self.batch = Some((position, value.clone()));
+                (self.batch, self.has_batch) = (Some((position, value.clone())), true);
                 return Ok(None);
             }
             (LogRecord::Mark { position, time_ms }, Some((at, bytes)), _) if at == position => {
                 Part::Batch(StoredBatch { position, time_ms, bytes })
             }
-            (LogRecord::Head { deleted, floor, retention, is_restoring, .. }, None, false) => {
-                self.has_head = true;
+            (
+                LogRecord::Head { deleted, floor, retention, is_restoring, is_deleted },
+                None,
+                false,
+            ) if !(is_deleted && self.has_batch) => {
+                (self.has_head, self.is_deleted) = (true, is_deleted);
                 Part::Head(Head { deleted, floor, retention, is_restoring })
             }
             (LogRecord::Cursor { kind, name, progress }, None, true) => {
                 Part::Cursor { kind, name: Bytes::copy_from_slice(name), progress }
             }
+            (LogRecord::Fingerprint { name, count, checksum, source }, None, true) => {
+                let fingerprint = Fingerprint { checksum, source: Bytes::copy_from_slice(source) };
+                Part::Fingerprint { name: Bytes::copy_from_slice(name), count, fingerprint }
+            }
             _ => return Err(self.malformed()),
         };
-        Ok(Some((self.log.clone(), part)))
+        Ok((!self.is_deleted).then(|| (self.log.clone(), part)))
     }
 
     /// Fails if the last log is incomplete.

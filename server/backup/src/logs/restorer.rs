@@ -11,11 +11,12 @@ use bytes::Bytes;
 use client::{Log, Session};
 use ctl::connect::{escaped, needs_upgrade};
 use ctl::outcome::Failure;
-use ctl::output::notice;
-use protocol::{ErrorCode, LOG_OPERATION_BYTES, LogAction, StoredBatch};
+use protocol::{ErrorCode, Fingerprint, LOG_OPERATION_BYTES, LogAction, LogRetention, StoredBatch};
 use tokio::task::{JoinError, JoinHandle, JoinSet, yield_now};
 
+use super::check_unfinished;
 use super::decoder::{Head, Part};
+use crate::preflight::PreflightArgs;
 
 /// The size at which a write is sent, unless the cluster's size limit is lower.
 const WRITE_BYTES: usize = 2 << 20;
@@ -27,6 +28,7 @@ pub(crate) struct LogRestorer {
     session: Session,
     /// The cluster's size limit for a write.
     bytes_max: usize,
+    args: PreflightArgs,
     current: Option<Current>,
     finishing: JoinSet<Result<(Bytes, Restore), Failure>>,
     pub(crate) outcome: Outcome,
@@ -61,9 +63,9 @@ enum Restore {
 }
 
 impl LogRestorer {
-    pub(crate) fn new(session: Session, bytes_max: usize) -> LogRestorer {
+    pub(crate) fn new(session: Session, bytes_max: usize, args: PreflightArgs) -> LogRestorer {
         let (finishing, outcome) = Default::default();
-        LogRestorer { session, bytes_max, current: None, finishing, outcome }
+        LogRestorer { session, bytes_max, args, current: None, finishing, outcome }
     }
 
     /// Adds a part from a [`LogDecoder`](super::LogDecoder). `replace` says whether an existing log
@@ -88,8 +90,11 @@ impl LogRestorer {
         let batch_bytes = match &part {
             Part::Batch(batch) => batch.bytes.len(),
             Part::Cursor { .. } => 0,
+            Part::Fingerprint { fingerprint, .. } => fingerprint.source.len(),
             Part::Head(head) => {
-                current.head = Some(*head);
+                let is_kept = !self.args.without_retention;
+                let retention = if is_kept { head.retention } else { LogRetention::default() };
+                current.head = Some(Head { retention, ..*head });
                 return Ok(());
             }
         };
@@ -126,7 +131,7 @@ impl LogRestorer {
         let (name, log) = (current.log.name().clone(), current.log);
         if head.is_restoring {
             // The head follows the batches, so a stream shows this only now.
-            warn_of_incomplete_log(&name);
+            check_unfinished(&name, self.args)?;
             if let Restore::Begun { .. } = restore {
                 log.delete().await.map_err(|error| explain(&name, error))?;
             }
@@ -163,16 +168,9 @@ impl Current {
 }
 
 /// Describes a batch that exceeds the cluster's size limit.
-pub(crate) fn oversized_batch(log: &[u8], bytes: usize, limit: usize) -> String {
+fn oversized_batch(log: &[u8], bytes: usize, limit: usize) -> String {
     let log = escaped(log);
     format!("a batch of log `{log}` has {bytes} bytes, but the cluster's limit is {limit}")
-}
-
-pub(crate) fn warn_of_incomplete_log(log: &[u8]) {
-    notice(&format!(
-        "warning: skipping log `{}`, which was itself being restored when the backup was saved",
-        escaped(log)
-    ));
 }
 
 /// Converts the error of a write of `log`.
@@ -209,6 +207,9 @@ async fn write(
         }
         Part::Cursor { kind, name, progress } => {
             Some(LogAction::RestoreCursor { id, kind, name, progress })
+        }
+        Part::Fingerprint { name, count, fingerprint: Fingerprint { checksum, source } } => {
+            Some(LogAction::SaveFingerprint { name, count, checksum, source })
         }
         Part::Head(_) => None,
     };

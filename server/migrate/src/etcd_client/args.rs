@@ -10,7 +10,8 @@ use etcd_api::client::Authority;
 use support::address::parse_endpoint;
 use tls::Connector;
 
-use crate::connect::{connector, name_and_password};
+use crate::connect::connector;
+use crate::password;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EtcdArgs {
@@ -29,7 +30,8 @@ pub(crate) struct EtcdArgs {
     /// Authenticate to etcd as this user
     #[arg(long, value_name = "NAME[:PASSWORD]", requires = "from", value_parser = non_empty_arg)]
     from_user: Option<String>,
-    /// Read the etcd user's password from the first line of this file [default: prompt]
+    /// Read the etcd user's password from the first line of this file
+    /// [default: `$HOLDFAST_FROM_PASSWORD`, or a prompt]
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
 }
@@ -52,8 +54,14 @@ pub(super) struct Settings {
 }
 
 impl EtcdArgs {
-    pub(crate) fn has_user(&self) -> bool {
-        self.from_user.is_some()
+    /// Returns whether the import identifies itself to etcd.
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.from_user.is_some() || self.from_cert.is_some()
+    }
+
+    /// See [`password::hide`].
+    pub(crate) fn hide_password(&self) -> Result<(), Failure> {
+        password::hide(self.from_user.as_deref(), self.from_password_file.as_deref())
     }
 
     pub(super) fn settings(&self, timeout: Duration) -> Result<Settings, Failure> {
@@ -71,8 +79,8 @@ impl EtcdArgs {
     }
 
     fn login(&self, user: &str) -> Result<AuthenticateRequest, Failure> {
-        let (name, password) = name_and_password("etcd", user, self.from_password_file.as_deref())?;
-        Ok(AuthenticateRequest { name, password })
+        let password = password::read("etcd", user, self.from_password_file.as_deref())?;
+        Ok(AuthenticateRequest { name: user.to_owned(), password })
     }
 }
 

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use backup::{
-    ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished, with_restart_hint,
+    ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, PositionArgs, Unfinished,
+    with_restart_hint,
 };
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on};
@@ -33,7 +34,8 @@ follows until etcd has had no writes for 3 s, compares all keys, starts the leas
 Start the clients on holdfast after that.
 
 A snapshot file includes users and roles. A live cluster does not reveal password hashes, so pass \
-a snapshot with --users-from.
+a snapshot with --users-from. If etcd requires authentication, the command fails unless it has \
+that flag or --without-users, or this cluster has an administrator.
 
 The cluster serves no data until the command has succeeded. After an interruption, run it again \
 with --restart.";
@@ -63,7 +65,10 @@ pub(super) struct Args {
     /// Take the users and roles of the live cluster from this snapshot file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "without_users"])]
     users_from: Option<PathBuf>,
-    /// Do not import users and roles
+    /// Accept --users-from although etcd cannot confirm that its users are unchanged, as in etcd 3.4
+    #[arg(long, requires = "users_from")]
+    skip_users_check: bool,
+    /// Do not import users and roles, even if the data is then open to every client
     #[arg(long)]
     without_users: bool,
     /// Check the source and the target, but copy nothing
@@ -80,6 +85,8 @@ pub(super) struct Args {
     skip_hash_check: bool,
     #[command(flatten)]
     revisions: RevisionArgs,
+    #[command(flatten)]
+    positions: PositionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -101,6 +108,7 @@ struct Summary {
 }
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
+    args.etcd.hide_password()?;
     let open = |path: &PathBuf| SnapshotFile::open(path, args.skip_hash_check);
     let (mut source, auth_store) = if let Some(path) = &args.file {
         let mut file = open(path)?;
@@ -123,14 +131,21 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         let users = Users::new(auth_store.unwrap_or_default(), &existing, value_bytes_max);
         let limits = Limits::read(&args.connect).await?;
         let screen = || Screen::new(value_bytes_max, args.skip_incompatible, limits.clone());
-        let revision = check_source(args, &mut source, screen().measuring(), &users).await?;
+        let revision = check_source(&mut source, screen().measuring(), &users).await?;
+        let mut is_open = !users.enables_authentication();
+        if let Source::Live(cluster) = &mut source
+            && check_live_users(args, cluster, &users, &target).await?
+        {
+            notice("note: the users of this cluster apply; --users-from imports those of etcd");
+            is_open = false;
+        }
         let is_followed = args.file.is_none() && !args.once;
         let default = if is_followed { Rule::for_followed_etcd(revision) } else { Rule::Clock };
         let start = args.revisions.start(default, revision)?;
         if args.dry_run {
             return report_dry_run(revision, args.output.format);
         }
-        let scope = ImportScope::Keys;
+        let (scope, target) = (ImportScope::Keys, target.for_open_data(is_open));
         let mut importer = if is_restart {
             target.restart(scope, interrupts).await?
         } else {
@@ -166,7 +181,6 @@ async fn require_complete_tree(target: &ImportTarget) -> Result<(), Failure> {
 /// Reads the whole source, and lists everything that the target cluster cannot store. Returns the
 /// source's revision.
 async fn check_source(
-    args: &Args,
     source: &mut Source,
     mut screen: Screen,
     users: &Users,
@@ -181,16 +195,34 @@ async fn check_source(
     screen.require_fit()?;
     users.require_fit()?;
     warn_of_limits(&screen);
-    if let Source::Live(cluster) = source {
-        if args.users_from.is_some() {
-            cluster.check_users(users.auth_revision()).await?;
-        } else if !args.without_users
-            && let Some(warning) = cluster.omitted_users_warning(args.etcd.has_user()).await
-        {
-            notice(&format!("warning: {warning}"));
-        }
-    }
     Ok(revision)
+}
+
+/// Fails if the import would make the data of a live etcd more open, or import outdated users.
+/// Returns whether it relies on the users of `target` instead of those of etcd.
+async fn check_live_users(
+    args: &Args,
+    cluster: &mut LiveCluster,
+    users: &Users,
+    target: &ImportTarget,
+) -> Result<bool, Failure> {
+    if args.users_from.is_some() {
+        return cluster.check_users(users, args.skip_users_check).await.map(|()| false);
+    }
+    if args.without_users {
+        return Ok(false);
+    }
+    let Some(reason) = cluster.protection(args.etcd.has_credentials()).await else {
+        return Ok(false);
+    };
+    if target.requires_authentication().await? {
+        return Ok(true);
+    }
+    let message = format!("{reason}, but this cluster would serve the data to every client");
+    Err(Failure::usage(message).hint(
+        "import etcd's users with --users-from SNAPSHOT, or first add an administrator with \
+         `holdfast user add NAME --role admin`; --without-users accepts an open cluster",
+    ))
 }
 
 async fn copy(
@@ -204,7 +236,7 @@ async fn copy(
     let mut cluster = match source {
         Source::File(mut file) => {
             let revision = file.copy(&mut screen, &mut importer).await?;
-            return finish(importer, revision, file.leases()?, &screen, users).await;
+            return finish(args, importer, revision, file.leases()?, &screen, users).await;
         }
         Source::Live(cluster) => cluster,
     };
@@ -215,16 +247,16 @@ async fn copy(
         interrupts.allow_switch();
         cluster.follow_and_finish(&mut screen, &mut importer, interrupts).await?
     };
-    if args.users_from.is_some() {
-        cluster.check_users(users.auth_revision()).await?;
-    }
+    // etcd's users may have changed since the first check.
+    check_live_users(args, &mut cluster, users, importer.target()).await?;
     // A key may have grown since the first check.
     warn_of_limits(&screen);
-    finish(importer, cluster.revision(), leases, &screen, users).await
+    finish(args, importer, cluster.revision(), leases, &screen, users).await
 }
 
 /// Starts the leases, writes the users and roles, and marks the import as finished.
 async fn finish(
+    args: &Args,
     mut importer: Importer,
     source_revision: u64,
     leases: Vec<LeaseRecord>,
@@ -236,7 +268,7 @@ async fn finish(
     importer.advance(source_revision).await?;
     importer.grant_leases(leases).await?;
     let keys = importer.target().count_keys().await?;
-    let revision = importer.finish(users.records()).await?;
+    let revision = importer.finish(users.records(), args.positions).await?;
     Ok(Summary { source_revision, revision, keys, leases: lease_count, skipped_keys })
 }
 

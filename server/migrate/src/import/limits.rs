@@ -3,15 +3,10 @@
 //! The cluster can store such data, and an operator can change each setting later, so the results
 //! are warnings. Data that cannot be stored fails the import instead.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use ctl::connect::{Cluster, ConnectArgs};
+use backup::{KEY_MEMORY_BYTES, NodeFigures};
+use ctl::connect::ConnectArgs;
 use ctl::outcome::Failure;
-use protocol::{Request, Response};
-use tokio::task::JoinSet;
 
-/// The approximate memory of a key in the index, if its name compresses well.
-const KEY_MEMORY_BYTES: u64 = 100;
 /// The disk space that a node needs for each byte of live data, before garbage collection.
 const SPACE_FACTOR: u64 = 2;
 
@@ -41,7 +36,7 @@ pub(super) const ZOOKEEPER_REQUEST: RequestLimit = RequestLimit {
 
 /// The figures of the cluster's reachable nodes. A node omits those of a port that is closed.
 #[derive(Clone, Default)]
-pub(super) struct Limits(Vec<BTreeMap<String, u64>>);
+pub(super) struct Limits(NodeFigures);
 
 /// The size of the imported data.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -54,27 +49,12 @@ pub(super) struct Footprint {
 impl Limits {
     /// Asks every node that responds, because a client may connect to any of them.
     pub(super) async fn read(connect: &ConnectArgs) -> Result<Limits, Failure> {
-        let Cluster { client, .. } = connect.cluster()?;
-        let mut nodes = Vec::new();
-        if let Response::Figures(figures) = client.call(Request::Figures).await? {
-            nodes.push(figures.into_iter().map(|it| (it.name, it.value)).collect());
-        }
-        let mut others = BTreeSet::new();
-        if let Response::Status(status) = client.call(Request::Status).await? {
-            others.extend(status.peers.into_iter().filter(|it| it.connected).map(|it| it.addr));
-        }
-        let ask = |address: String| {
-            let client = client.clone();
-            async move { client.figures(&address).await }
-        };
-        let replies = others.into_iter().map(ask).collect::<JoinSet<_>>().join_all().await;
-        nodes.extend(replies.into_iter().flatten());
-        Ok(Limits(nodes))
+        Ok(Limits(NodeFigures::read(&connect.cluster()?.client).await?))
     }
 
     /// Returns the lowest value of a figure among the nodes that report it.
     pub(super) fn lowest(&self, figure: &str) -> Option<u64> {
-        self.0.iter().filter_map(|figures| figures.get(figure).copied()).min()
+        self.0.lowest(figure)
     }
 
     pub(super) fn request_bytes_max(&self, limit: &RequestLimit) -> u64 {
@@ -131,11 +111,13 @@ impl Limits {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn limits(figure: &str, values: &[u64]) -> Limits {
         let node = |value: &u64| BTreeMap::from([(figure.to_owned(), *value)]);
-        Limits(values.iter().map(node).chain([BTreeMap::new()]).collect())
+        Limits(NodeFigures(values.iter().map(node).chain([BTreeMap::new()]).collect()))
     }
 
     #[test]

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep_until};
 
 use super::screen::Screen;
+use super::users::Users;
 use crate::etcd_client::{Channel, EtcdClient, EtcdError, Watch, all_keys};
 use crate::timing::{FOLLOW_INTERVAL, QUIET_PERIOD};
 
@@ -35,8 +36,6 @@ const IDLE_MAX: Duration = Duration::from_secs(3);
 
 /// The number of concurrent requests for the TTLs of leases.
 const LEASES_PER_CALL: usize = 64;
-
-const USERS_OMITTED: &str = "the users and roles of etcd are not imported; see --users-from";
 
 pub(super) struct LiveCluster {
     client: EtcdClient,
@@ -74,35 +73,40 @@ impl LiveCluster {
         self.revision
     }
 
-    /// Returns the warning for an import that omits etcd's users, or `None` if etcd reports that
-    /// authentication is disabled and the operator has passed no user.
-    pub(super) async fn omitted_users_warning(&mut self, has_user: bool) -> Option<String> {
-        if has_user {
-            return Some(USERS_OMITTED.to_owned());
-        }
+    /// Returns why etcd's data may need authentication, or `None` if anyone can read it.
+    pub(super) async fn protection(&mut self, has_credentials: bool) -> Option<String> {
         match self.client.call(Channel::auth_status).await {
-            Ok(status) => status.enabled.then(|| USERS_OMITTED.to_owned()),
-            // etcd 3.4 does not implement the call, and later releases can deny it.
-            Err(Failure { message, .. }) => Some(format!(
-                "cannot check whether authentication is enabled: {message}; {USERS_OMITTED}"
-            )),
+            Ok(status) => status.enabled.then(|| "etcd requires authentication".to_owned()),
+            // etcd 3.4 does not implement the call, and later releases can deny it. An anonymous
+            // import shows by reading the keys that they are open.
+            Err(Failure { message, .. }) => has_credentials.then(|| {
+                format!("etcd does not report whether it requires authentication ({message})")
+            }),
         }
     }
 
-    /// Fails if etcd's users or roles have changed since a snapshot at `auth_revision`. Importing
-    /// that snapshot could restore a revoked permission. Only warns if etcd cannot report its
-    /// authentication status.
-    pub(super) async fn check_users(&mut self, auth_revision: u64) -> Result<(), Failure> {
+    /// Fails unless etcd confirms that its users and roles are still `users`. Importing an outdated
+    /// snapshot could restore a revoked permission. With `may_skip`, etcd need not answer.
+    pub(super) async fn check_users(
+        &mut self,
+        users: &Users,
+        may_skip: bool,
+    ) -> Result<(), Failure> {
         match self.client.call(Channel::auth_status).await {
-            Ok(status) if status.auth_revision.max(1) == auth_revision.max(1) => Ok(()),
+            Ok(status)
+                if status.auth_revision.max(1) == users.auth_revision().max(1)
+                    && status.enabled == users.enables_authentication() =>
+            {
+                Ok(())
+            }
             Ok(_) => {
                 Err(Failure::failed("etcd's users or roles differ from those in the snapshot")
                     .hint("save a new snapshot for --users-from"))
             }
-            Err(failure) => {
-                let reason = failure.message;
-                notice(&format!("warning: cannot check that the users are current: {reason}"));
-                Ok(())
+            Err(_) if may_skip => Ok(()),
+            Err(Failure { message, .. }) => {
+                Err(Failure::failed(format!("cannot check that the users are current: {message}"))
+                    .hint("if nobody has changed them since the snapshot, pass --skip-users-check"))
             }
         }
     }
@@ -431,18 +435,23 @@ mod tests {
         }
     }
 
-    /// Regression: a failed `AuthStatus` call counted as disabled authentication, so the import
-    /// omitted the users without a warning.
+    /// Regression: after a failed `AuthStatus` call, the import only warned that it might omit the
+    /// users, or import outdated ones.
     #[tokio::test]
-    async fn failed_auth_status_warns_about_omitted_users() {
+    async fn failed_auth_status_counts_as_protection_and_as_outdated_users() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(serve_unimplemented(listener));
         let Command { etcd } = Command::parse_from(["import", "--from", &url]);
         let mut cluster =
             LiveCluster::new(EtcdClient::new(&etcd, Duration::from_secs(10)).unwrap());
-        let warning = cluster.omitted_users_warning(false).await.unwrap();
-        assert!(warning.contains("unknown method AuthStatus"), "{warning}");
-        assert!(warning.ends_with(USERS_OMITTED), "{warning}");
+        let reason = cluster.protection(true).await.unwrap();
+        assert!(reason.contains("unknown method AuthStatus"), "{reason}");
+        assert_eq!(cluster.protection(false).await, None);
+
+        let users = Users::none();
+        let hint = cluster.check_users(&users, false).await.unwrap_err().hint.unwrap();
+        assert!(hint.contains("--skip-users-check"), "{hint}");
+        cluster.check_users(&users, true).await.unwrap();
     }
 }

@@ -40,6 +40,12 @@ impl Users {
         Users { store, records, problems }
     }
 
+    /// Returns an import of no users.
+    #[cfg(test)]
+    pub(super) fn none() -> Users {
+        Users { store: AuthStore::default(), records: Vec::new(), problems: Vec::new() }
+    }
+
     pub(super) fn problems(&self) -> &[String] {
         &self.problems
     }

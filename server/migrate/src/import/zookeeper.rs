@@ -8,7 +8,7 @@
 //! It ends after a walk that finds no write: each znode was then unchanged between its last two
 //! reads, so the copy is the tree as it was between those two walks.
 
-use backup::{ImportScope, ImportTarget, Importer, Interrupts, with_restart_hint};
+use backup::{ImportScope, ImportTarget, Importer, Interrupts, PositionArgs, with_restart_hint};
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
@@ -78,7 +78,7 @@ pub(super) struct Args {
     /// Delete all znodes of an unfinished import, and start again
     #[arg(long)]
     restart: bool,
-    /// Omit the znodes that do not fit and their descendants, instead of failing
+    /// Omit the znodes and hard quotas that do not fit, and their descendants, instead of failing
     #[arg(long)]
     skip_incompatible: bool,
     #[command(flatten)]
@@ -90,6 +90,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
+    args.zookeeper.hide_password()?;
     let mut source = ZooKeeperClient::new(&args.zookeeper, args.connect.timeout)?;
     args.connect.target()?;
     let interrupts = Interrupts::catch()?;
@@ -110,6 +111,8 @@ async fn import(
     let survey = Walk::survey(source, target.value_bytes_max()).await?;
     survey.report_problems();
     survey.require_fit(args.skip_incompatible)?;
+    let quotas = Quotas::read(source).await?;
+    quotas.require_complete(args.skip_incompatible)?;
     let limits = Limits::read(&args.connect).await?;
     let is_authenticated = !target.reserved_keys().await?.administrators().is_empty();
     let warn = |last: &Survey| {
@@ -121,13 +124,13 @@ async fn import(
     warn(&survey);
     let start = args.revisions.start(Rule::clock_if_above(source.zxid()), source.zxid())?;
     if args.dry_run {
-        let quotas = Quotas::read(source).await?;
         return report(&survey, &quotas, source.zxid(), None, args.output.format);
     }
     if !args.once {
         interrupts.allow_switch();
     }
-    let scope = ImportScope::Tree;
+    // Each znode is written with its ACL, so a part of the tree is no more open than the whole.
+    let (scope, target) = (ImportScope::Tree, target.for_open_data(true));
     let importer = if is_restart {
         target.restart(scope, interrupts).await?
     } else {
@@ -215,8 +218,9 @@ async fn copy(
     drop(mirror);
     importer.advance(source.zxid().saturating_add(gap)).await?;
     let quotas = Quotas::read(source).await?;
+    quotas.require_complete(args.skip_incompatible)?;
     importer.set_quotas(&quotas.hard).await?;
-    Ok((survey, quotas, importer.finish(&[]).await?))
+    Ok((survey, quotas, importer.finish(&[], PositionArgs::default()).await?))
 }
 
 /// Follows the source until it has had no writes for [`QUIET_PERIOD`], nor during a walk.

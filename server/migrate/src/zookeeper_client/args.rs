@@ -8,7 +8,8 @@ use ctl::outcome::Failure;
 use support::address::parse_endpoint;
 use tls::Connector;
 
-use crate::connect::{connector, name_and_password};
+use crate::connect::connector;
+use crate::password;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ZooKeeperArgs {
@@ -28,7 +29,8 @@ pub(crate) struct ZooKeeperArgs {
     /// Authenticate to ZooKeeper in the digest scheme, usually as its superuser
     #[arg(long, value_name = "NAME[:PASSWORD]", value_parser = non_empty_arg)]
     from_user: Option<String>,
-    /// Read the ZooKeeper user's password from the first line of this file [default: prompt]
+    /// Read the ZooKeeper user's password from the first line of this file
+    /// [default: `$HOLDFAST_FROM_PASSWORD`, or a prompt]
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
 }
@@ -44,15 +46,21 @@ pub(super) struct Settings {
 }
 
 impl ZooKeeperArgs {
+    /// See [`password::hide`].
+    pub(crate) fn hide_password(&self) -> Result<(), Failure> {
+        password::hide(self.from_user.as_deref(), self.from_password_file.as_deref())
+    }
+
     pub(super) fn settings(&self, timeout: Duration) -> Result<Settings, Failure> {
         let identity = self.from_cert.as_deref().zip(self.from_key.as_deref());
         let tls = self.from_cacert.as_deref().map(|ca| connector(ca, identity)).transpose()?;
-        let login = |user| name_and_password("ZooKeeper", user, self.from_password_file.as_deref());
-        let login = self.from_user.as_deref().map(login).transpose()?;
+        let file = self.from_password_file.as_deref();
+        let digest =
+            |name| password::read("ZooKeeper", name, file).map(|it| format!("{name}:{it}"));
         Ok(Settings {
             servers: self.from.clone(),
             tls: tls.map(Connector::for_zookeeper),
-            digest: login.map(|(name, password)| format!("{name}:{password}")),
+            digest: self.from_user.as_deref().map(digest).transpose()?,
             timeout,
         })
     }

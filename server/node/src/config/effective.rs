@@ -264,6 +264,8 @@ mod tests {
             "etcd_tls_crl",
             "etcd_client_certs",
             "etcd_plaintext",
+            "etcd_partial_snapshots",
+            "etcd_plaintext_snapshots",
             "zookeeper_listen",
             "zookeeper_tls_cert",
             "zookeeper_tls_key",

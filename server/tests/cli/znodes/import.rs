@@ -167,7 +167,8 @@ fn switch_waits_until_the_writers_have_stopped() {
 fn etcd_snapshot_records_the_data_that_it_omits() {
     let ((source, address), dir) = (start(&[]), tempfile::tempdir().unwrap());
     let file = dir.path().join("snapshot.db");
-    let (export, import) = (["export", "etcd", "--force"], ["import", "etcd", "--dry-run"]);
+    let (export, import) =
+        (["export", "etcd", "--force", "--partial"], ["import", "etcd", "--dry-run"]);
     let run = |node: &Node, command: &[&str]| {
         node.run(&[command, &[file.to_str().unwrap()]].concat()).expect(0, &[]).stderr
     };

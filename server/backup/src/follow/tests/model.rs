@@ -13,7 +13,7 @@ use protocol::{ChangePosition, ErrorCode, Event, Expiry, Item, KeyRange, LeaseSt
 use state::RESERVED_KEYS;
 
 use crate::follow::cluster::{Cluster, Page, Status};
-use crate::format::{Header, KeyRecord, LeaseRecord, Record, Writer};
+use crate::format::{Header, KeyRecord, LeaseRecord, Omissions, Record, Writer};
 
 pub(super) const CLUSTER: u128 = 7;
 /// One of the prefixes of the simulated keys.
@@ -298,7 +298,7 @@ impl Cluster for Model {
             };
             let leases: BTreeMap<_, _> = world.listing().map(record).collect();
             let keys = world.records_at(revision, excluded).into_iter().map(Record::Key);
-            let mut writer = Writer::begin(to, &header).unwrap();
+            let mut writer = Writer::begin(to, &header, &Omissions::default()).unwrap();
             for record in leases.into_values().chain(keys) {
                 writer.push(&record).unwrap();
             }

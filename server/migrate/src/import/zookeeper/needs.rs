@@ -70,8 +70,8 @@ impl Acls {
                 _ => "set --zookeeper-anonymous on every node, and ",
             };
             warnings.push(format!(
-                "ACLs restrict access to {}, but the cluster has no authentication, and its native \
-                 and admin ports ignore ACLs; {first}add an administrator after the import: \
+                "ACLs restrict access to {}, but the cluster has no authentication, so any client \
+                 of its native port can back them up; {first}add an administrator after the import: \
                  `holdfast user add NAME --role admin`",
                 counted(self.restricted, "znode")
             ));

@@ -22,8 +22,10 @@ const STEP_ZNODES: usize = 512;
 #[derive(Default)]
 pub(super) struct Quotas {
     pub(super) hard: Vec<Quota>,
-    /// What does not move, and why.
+    /// The quotas that ZooKeeper may enforce but that do not move, each with the reason.
     omissions: Vec<String>,
+    /// The soft limits, which do not move either.
+    soft: Vec<String>,
 }
 
 impl Quotas {
@@ -57,8 +59,15 @@ impl Quotas {
         Ok(quotas)
     }
 
+    /// Fails if a quota that ZooKeeper may enforce does not move, unless it may be skipped.
+    pub(super) fn require_complete(&self, may_skip: bool) -> Result<(), Failure> {
+        let Some(omission) = self.omissions.first().filter(|_| !may_skip) else { return Ok(()) };
+        Err(Failure::failed(format!("the import would omit {omission}"))
+            .hint("correct that in ZooKeeper, or pass --skip-incompatible"))
+    }
+
     pub(super) fn report(&self) {
-        for omission in &self.omissions {
+        for omission in self.omissions.iter().chain(&self.soft) {
             notice(&format!("warning: omitting {omission}"));
         }
         if !self.hard.is_empty() {
@@ -79,7 +88,7 @@ impl Quotas {
         let soft = [("--keys", count, keys_max), ("--bytes", bytes, bytes_max)];
         for (flag, soft, hard) in soft {
             if let (Some(soft), None) = (soft, hard) {
-                self.omissions.push(format!(
+                self.soft.push(format!(
                     "a soft limit on {scope}, which ZooKeeper only logs; to enforce it, pass \
                      `{flag} {soft}` to `holdfast quota set`"
                 ));
@@ -130,8 +139,21 @@ mod tests {
         quotas.add("/d".into(), b"count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=-1");
         let scope = QuotaScope::Znode("/a".into());
         assert_eq!(quotas.hard, [Quota { scope, keys_max: Some(0), bytes_max: Some(100) }]);
-        let [soft, malformed] = &quotas.omissions[..] else { panic!("{:?}", quotas.omissions) };
+        let ([soft], [malformed]) = (&quotas.soft[..], &quotas.omissions[..]) else {
+            panic!("{:?} {:?}", quotas.soft, quotas.omissions)
+        };
         assert!(soft.contains("`/b`") && soft.contains("--keys 5"), "{soft}");
         assert!(malformed.contains("`/c`") && malformed.contains("malformed"), "{malformed}");
+    }
+
+    /// Regression: the import omitted a quota that ZooKeeper enforces, and only warned.
+    #[test]
+    fn only_soft_limits_are_omitted_unasked() {
+        let mut quotas = Quotas::default();
+        quotas.add("/b".into(), b"count=5,bytes=-1");
+        quotas.require_complete(false).unwrap();
+        quotas.omit_unreadable(b"/zookeeper/quota/a");
+        assert!(quotas.require_complete(false).unwrap_err().message.contains("/quota/a"));
+        quotas.require_complete(true).unwrap();
     }
 }

@@ -93,6 +93,20 @@ pub(super) const SETTINGS: &[Setting] = &[
         set: |draft, text| switch(text).map(|plaintext| draft.config.etcd.plaintext = plaintext),
     },
     Setting {
+        flag: "etcd-partial-snapshots",
+        value_name: "",
+        help: "Let `etcdctl snapshot save` omit logs and znodes instead of failing",
+        set: |draft, text| switch(text).map(|it| draft.config.etcd.options.partial_snapshots = it),
+    },
+    Setting {
+        flag: "etcd-plaintext-snapshots",
+        value_name: "",
+        help: "Let `etcdctl snapshot save` write plaintext although this node encrypts its data",
+        set: |draft, text| {
+            switch(text).map(|it| draft.config.etcd.options.plaintext_snapshots = it)
+        },
+    },
+    Setting {
         flag: "etcd-request-bytes-max",
         value_name: "BYTES",
         help: "Maximum size of an etcd write request, up to 8MiB; etcd's --max-request-bytes \

@@ -1,0 +1,109 @@
+//! What a restore must know about a log before it writes it, and what it reports afterwards.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use client::{Client, KeyRange};
+use ctl::connect::escaped;
+use protocol::{CursorKind, LogStatus};
+use state::{Amount, LOG_KEYS, RESERVED_KEYS};
+use support::text::counted;
+
+use super::decoder::{Head, Part};
+use crate::preflight::amount;
+
+/// The size of the key of a batch or a mark, without the log's name.
+const KEY_BYTES: usize = LOG_KEYS.len() + 23;
+/// The size of the value of a mark.
+const MARK_BYTES: usize = 48;
+/// The size of the value of a cursor, and the largest size of a head or a fingerprint.
+const CURSOR_BYTES: usize = 64;
+
+/// The summary of a log in a backup.
+#[derive(Default)]
+pub(crate) struct LogSummary {
+    pub(crate) head: Head,
+    pub(crate) batch_bytes_max: usize,
+    pub(crate) has_fingerprint: bool,
+    /// The position of the last batch, or 0.
+    last: u64,
+    producers: u64,
+    consumers: BTreeMap<Bytes, u64>,
+    /// The number of keys that store the log.
+    keys: usize,
+    /// The size of their values, and of the names of the cursors.
+    bytes: usize,
+}
+
+impl LogSummary {
+    pub(crate) fn add(&mut self, part: Part) {
+        let (keys, bytes) = match part {
+            Part::Batch(batch) => {
+                self.last = batch.position;
+                self.batch_bytes_max = self.batch_bytes_max.max(batch.bytes.len());
+                (2, batch.bytes.len() + MARK_BYTES)
+            }
+            Part::Head(head) => {
+                self.head = head;
+                (1, CURSOR_BYTES)
+            }
+            Part::Cursor { kind, name, progress } => {
+                let bytes = name.len() + CURSOR_BYTES;
+                match kind {
+                    CursorKind::Producer => self.producers += 1,
+                    CursorKind::Consumer => drop(self.consumers.insert(name, progress)),
+                }
+                (1, bytes)
+            }
+            Part::Fingerprint { name, .. } => {
+                self.has_fingerprint = true;
+                (1, name.len() + CURSOR_BYTES)
+            }
+        };
+        self.keys += keys;
+        self.bytes += bytes;
+    }
+
+    /// Returns a close upper bound on what a quota counts for this log under `name`.
+    pub(crate) fn size(&self, name: &[u8]) -> Amount {
+        amount(self.keys, self.keys * (KEY_BYTES + name.len()) + self.bytes)
+    }
+
+    /// Returns whether a log in the cluster is equal to this one, apart from its messages.
+    pub(crate) fn matches(&self, status: &LogStatus) -> bool {
+        status.last == self.last.max(self.head.deleted)
+            && status.retention == self.head.retention
+            && status.producers == self.producers
+            && status.consumers.iter().map(|it| (&it.name, &it.position)).eq(&self.consumers)
+    }
+}
+
+/// Estimates what a quota counts for a log of the cluster. For a user who may not count the log's
+/// keys, the result has only the size of the batches.
+pub(crate) async fn stored_size(client: &Client, status: &LogStatus) -> client::Result<Amount> {
+    let (name, bytes) = (&status.name, usize::try_from(status.bytes).unwrap_or(usize::MAX >> 2));
+    // No name has a control character, so this range has only one log.
+    let keys = state::log_key_range(&KeyRange::between(name.clone(), [&name[..], &[1]].concat()));
+    // Only a range that ends at the reserved keys includes the keys of logs.
+    let from = |start: Bytes| KeyRange::between(start, RESERVED_KEYS);
+    let first = match client.count(0, from(keys.start)).await {
+        Err(error) if error.code() == protocol::ErrorCode::PermissionDenied => {
+            return Ok(amount(0, bytes));
+        }
+        first => first?,
+    };
+    let end = keys.end.expect("the range has an end");
+    let keys = first.count - client.count(first.revision, from(end)).await?.count;
+    let keys = usize::try_from(keys).expect("the keys fit the memory");
+    Ok(amount(keys, keys * (KEY_BYTES + name.len()) + keys / 2 * MARK_BYTES + bytes))
+}
+
+/// Describes what a restored log holds, and which limits will discard its messages.
+pub(crate) fn describe(status: &LogStatus) -> String {
+    let (name, messages) = (escaped(&status.name), counted(status.messages, "message"));
+    let age = match status.retention.age_ms {
+        0 => String::new(),
+        age_ms => format!("; its age limit discards them in {} s", age_ms.div_ceil(1_000)),
+    };
+    format!("log `{name}` now holds {messages}{age}")
+}
