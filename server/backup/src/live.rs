@@ -25,6 +25,7 @@ use support::text::counted;
 
 use self::difference::{Applied, Backup, CONFLICTS_NAMED_MAX, Difference, Recorder};
 use self::logs::{Collector, Plan, Selection};
+use crate::figures::NodeFigures;
 use crate::interrupt::{Interrupts, Stage};
 use crate::positions::{CopiedPositions, PositionArgs};
 use crate::preflight::{Preflight, PreflightArgs, require_write};
@@ -114,7 +115,7 @@ pub(crate) fn run(
     let mut backup = Backup::open(input.source)?;
     note_omissions(backup.omissions());
     let mut compared = block_on(compare(args, input, connect, &mut backup))?;
-    let header = backup.finish()?;
+    let header = backup.finish(input.preflight)?;
     let source_revision = header.revision;
     if check_cluster(args, input, connect, header.cluster, &compared.difference)? {
         // The cluster's counter has passed the positions that the cluster itself has assigned.
@@ -224,7 +225,7 @@ async fn check(
     if let Some(logs) = logs {
         crate::logs::require_permission(&client, &logs.written()).await?;
     }
-    preflight.check(&client, false).await
+    preflight.check(&NodeFigures::read(&client).await?, false)
 }
 
 /// Warns if the backup is of another cluster, and fails if it would then destroy data unasked.

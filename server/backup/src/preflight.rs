@@ -7,7 +7,7 @@ use bytes::Bytes;
 use client::{Client, KeyRange, Operation};
 use ctl::connect::{ConnectArgs, escaped, needs_upgrade};
 use ctl::outcome::Failure;
-use protocol::{ErrorCode, QuotaScope, QuotaStatus, Tally};
+use protocol::{ErrorCode, LogRetention, QuotaScope, QuotaStatus, Tally};
 use state::{Amount, RELEASE_0_2_LEVEL};
 use support::units::format_bytes;
 
@@ -59,6 +59,11 @@ struct Growth {
 }
 
 impl PreflightArgs {
+    /// Fails unless the user accepts a backup that has an import marker.
+    pub(crate) fn check_marker(self) -> Result<(), Failure> {
+        self.check_incomplete("the backup is incomplete, because it was saved during an import")
+    }
+
     /// Fails unless the user accepts incomplete data. `problem` says what is incomplete.
     pub(crate) fn check_incomplete(self, problem: &str) -> Result<(), Failure> {
         if self.accept_incomplete {
@@ -144,7 +149,12 @@ impl Preflight {
                 format!("cannot store the fingerprints of the producers of log `{}`", escaped(name))
             });
         }
-        if log.head.retention.age_ms > 0 && !self.args.without_retention {
+        self.add_retention(name, log.head.retention);
+    }
+
+    /// Records the limits of a log in the backup.
+    pub(crate) fn add_retention(&mut self, name: &[u8], retention: LogRetention) {
+        if retention.age_ms > 0 && !self.args.without_retention {
             self.needs_level.get_or_insert_with(|| {
                 format!(
                     "would apply the age limit of log `{}` at once, unless you pass \
@@ -184,22 +194,26 @@ impl Preflight {
 
     /// Fails if the cluster would reject a recorded write. `is_emptied` says that the restore begins
     /// with an empty cluster, which enforces no quota until the restore has finished.
-    pub(crate) async fn check(&self, client: &Client, is_emptied: bool) -> Result<(), Failure> {
-        let figures = NodeFigures::read(client).await?;
-        self.decide(&figures, is_emptied).map_err(nothing_restored)
+    pub(crate) fn check(&self, figures: &NodeFigures, is_emptied: bool) -> Result<(), Failure> {
+        self.decide(figures, is_emptied).map_err(nothing_restored)
+    }
+
+    /// Fails if the cluster's feature level is too low for a recorded log.
+    pub(crate) fn check_level(&self, figures: &NodeFigures) -> Result<(), Failure> {
+        let level = figures.feature_level();
+        let Some(problem) = self.needs_level.as_ref().filter(|_| level < RELEASE_0_2_LEVEL.into())
+        else {
+            return Ok(());
+        };
+        let message = format!("at feature level {level}, the cluster {problem}");
+        Err(Failure::failed(message).hint("upgrade all nodes first"))
     }
 
     fn decide(&self, figures: &NodeFigures, is_emptied: bool) -> Result<(), Failure> {
         if let Some(problem) = &self.oversized {
             return Err(Failure::failed(problem).hint("raise --value-bytes-max on all nodes"));
         }
-        let level = figures.feature_level();
-        if let Some(problem) =
-            self.needs_level.as_ref().filter(|_| level < RELEASE_0_2_LEVEL.into())
-        {
-            let message = format!("at feature level {level}, the cluster {problem}");
-            return Err(Failure::failed(message).hint("upgrade all nodes first"));
-        }
+        self.check_level(figures)?;
         if self.args.skip_capacity_check {
             return Ok(());
         }

@@ -20,17 +20,18 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::survey::{INCOMPLETE_BACKUP, Survey};
+use self::survey::Survey;
 use crate::archive::{ClusterArgs, Folded};
 use crate::cluster_clock::ClusterClock;
 use crate::counters::CounterArgs;
+use crate::figures::NodeFigures;
 use crate::format::{
     BackupError, KeyRecord, LeaseRecord, Omissions, Reader, Record, Totals, Writer,
 };
 use crate::import::{ImportScope, ImportTarget, Importer, Unfinished, importer_client, marker_key};
 use crate::interrupt::{Interrupts, Stage, with_restart_hint};
 use crate::live::{self, LiveArgs};
-use crate::logs::{self, LogDecoder, LogRestorer};
+use crate::logs::{self, LogDecoder, LogRestorer, Part};
 use crate::point::{PointArgs, Wanted};
 use crate::positions::PositionArgs;
 use crate::preflight::{Preflight, PreflightArgs};
@@ -190,7 +191,8 @@ fn restore(
         if let Some(log) = survey.as_ref().and_then(|survey| survey.log.as_ref()) {
             logs::require_support(&client, log, client.timeout()).await?;
         }
-        preflight.check(&client, true).await?;
+        let figures = NodeFigures::read(&client).await?;
+        preflight.check(&figures, true)?;
         if let Some(Survey { totals, reserved_keys, .. }) = survey {
             if args.dry_run {
                 return Ok(Restored { totals, reserved_keys, ..Restored::default() });
@@ -207,7 +209,7 @@ fn restore(
         let written = async {
             bump_revision(&client, first_counter).await?;
             let progress = Progress::new("restored", survey.map(|survey| survey.totals.keys));
-            put_all(source, reader, &mut puts, &progress).await
+            put_all(source, reader, &mut puts, &mut preflight, &figures, &progress).await
         };
         let (reserved, quotas) =
             written.await.map_err(|it| partial_restore_failure(puts.done, it))?;
@@ -341,6 +343,8 @@ async fn put_all(
     source: &Source,
     reader: Reader<Input>,
     puts: &mut Restorer<'_>,
+    preflight: &mut Preflight,
+    figures: &NodeFigures,
     progress: &Progress,
 ) -> Result<(Vec<KeyRecord>, Vec<(KeyRecord, Quota)>), Failure> {
     let (mut tree, mut decoder) = (TreeRestorer::default(), LogDecoder::default());
@@ -361,13 +365,18 @@ async fn put_all(
                 Record::Key(record) if puts.done.is_log_key(&record.key) => {
                     puts.done.add_key(&record);
                     if let Some((log, part)) = decoder.decode(&record.key, &record.value)? {
+                        if let Part::Head(head) = &part {
+                            // A stream has had no first pass.
+                            preflight.add_retention(&log, head.retention);
+                            preflight.check_level(figures)?;
+                        }
                         puts.logs.push(log, part, false).await?;
                     }
                 }
                 Record::Key(record) if *record.key < *RESERVED_KEYS => puts.put(record).await?,
                 // An earlier release may have saved an import marker, which would replace ours.
                 Record::Key(record) if record.key == marker_key() => {
-                    puts.args.preflight.check_incomplete(INCOMPLETE_BACKUP)?;
+                    puts.args.preflight.check_marker()?;
                 }
                 Record::Key(record) => match state::decode_quota(&record.key, &record.value) {
                     Some(quota) => quotas.push((record, quota)),

@@ -15,6 +15,7 @@ use support::text::counted;
 
 use crate::format::changes::Change;
 use crate::format::{Header, Omissions, Reader, Record};
+use crate::preflight::PreflightArgs;
 use crate::progress::Progress;
 use crate::scratch::{Entries, Scratch, ScratchFile, ScratchWriter};
 use crate::source::{Input, Source};
@@ -63,6 +64,8 @@ pub(super) struct Backup<'a> {
     header: Header,
     omissions: Omissions,
     block: VecDeque<Record>,
+    /// Whether the records so far include an import marker.
+    has_marker: bool,
 }
 
 /// Collects a [`Difference`].
@@ -143,7 +146,14 @@ impl<'a> Backup<'a> {
     pub(super) fn open(source: &'a Source) -> Result<Backup<'a>, Failure> {
         let reader = source.reader()?;
         let (header, omissions) = (*reader.header(), reader.omissions().clone());
-        Ok(Backup { source, reader: Some(reader), header, omissions, block: VecDeque::new() })
+        Ok(Backup {
+            source,
+            reader: Some(reader),
+            header,
+            omissions,
+            block: VecDeque::new(),
+            has_marker: false,
+        })
     }
 
     pub(super) fn omissions(&self) -> &Omissions {
@@ -157,6 +167,8 @@ impl<'a> Backup<'a> {
     ) -> Result<Option<T>, Failure> {
         while let Some(reader) = &mut self.reader {
             while let Some(record) = self.block.pop_front() {
+                self.has_marker |= matches!(&record, Record::Key(it)
+                    if state::Record::of(&it.key) == Some(state::Record::Import));
                 if let Some(selected) = select(record) {
                     return Ok(Some(selected));
                 }
@@ -170,8 +182,12 @@ impl<'a> Backup<'a> {
     }
 
     /// Validates the rest of the backup.
-    pub(super) fn finish(mut self) -> Result<Header, Failure> {
-        self.find(|_| None::<()>).map(|_| self.header)
+    pub(super) fn finish(mut self, args: PreflightArgs) -> Result<Header, Failure> {
+        self.find(|_| None::<()>)?;
+        if self.has_marker {
+            args.check_marker()?;
+        }
+        Ok(self.header)
     }
 }
 

@@ -270,8 +270,8 @@ impl Plan {
         // If the close fails, the session expires.
         session.close().await.ok();
         let mut current = self.selection.list(client).await?;
-        let restored = names.iter().filter(|name| !restorer.outcome.existing.contains(name));
-        Ok(restored.filter_map(|name| current.remove(name)).collect())
+        let finished = names.iter().filter(|name| !restorer.outcome.existing.contains(name));
+        Ok(finished.filter_map(|name| current.remove(name)).collect())
     }
 
     /// Fails if the backup lacks a log that the user has named.

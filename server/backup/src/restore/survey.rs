@@ -15,9 +15,6 @@ use crate::reserved;
 use crate::source::{Input, Source};
 use crate::tree::TreeRestorer;
 
-pub(super) const INCOMPLETE_BACKUP: &str =
-    "the backup is incomplete, because it was saved during an unfinished import";
-
 /// What the first pass has found.
 #[derive(Default)]
 pub(super) struct Survey {
@@ -57,7 +54,7 @@ impl Survey {
                         preflight.add_key(&record.key, Some(&record), None);
                     }
                     Record::Key(record) if record.key == marker_key() => {
-                        preflight.args().check_incomplete(INCOMPLETE_BACKUP)?;
+                        preflight.args().check_marker()?;
                     }
                     Record::Key(record) => {
                         if with_users || state::decode_quota(&record.key, &record.value).is_some() {
