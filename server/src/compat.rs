@@ -81,7 +81,6 @@ pub(crate) mod commands {
     pub mod output {
         pub use ctl::output::{
             Format, ListFormat, ListOutputArgs, Listing, Output, OutputArgs, reader_gone,
-            unread_bytes,
         };
         pub use support::json::insert_bytes;
     }

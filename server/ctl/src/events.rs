@@ -9,8 +9,8 @@ use support::json::Values;
 use support::json::insert_bytes;
 use support::json::item_json;
 
-use crate::connect::escaped;
 use crate::outcome::{Exit, Failure};
+use crate::output::Escaping;
 use crate::timing::OUTAGE_PAUSE;
 
 const COMPACTED_HINT: &str = "resynchronize from the current state: run `holdfast watch --now`, or \
@@ -33,12 +33,14 @@ fn verb_of(event: &Event) -> &'static str {
 }
 
 /// Formats an event as tab-separated revision, change type, key and value, without a newline.
-pub fn line(event: &Event, values: Values) -> String {
-    let verb = verb_of(event);
-    let mut line = format!("{}\t{verb}\t{}", event.revision, escaped(&event.key));
+pub fn line(event: &Event, values: Values, escaping: Escaping) -> Vec<u8> {
+    let mut line = format!("{}\t{}\t", event.revision, verb_of(event)).into_bytes();
+    // The rest of a key after a tab would pass for the value.
+    let key_escaping = if event.key.contains(&b'\t') { Escaping::Terminal } else { escaping };
+    line.extend_from_slice(&key_escaping.field(&event.key));
     if let Some(item) = event.item.as_ref().filter(|_| values == Values::Shown) {
-        line.push('\t');
-        line.push_str(&escaped(&item.value));
+        line.push(b'\t');
+        line.extend_from_slice(&escaping.field(&item.value));
     }
     line
 }
@@ -184,6 +186,10 @@ mod tests {
     fn event(item: Option<Item>, previous: Option<Item>) -> Event {
         let (user, key) = ("ada".to_owned(), Bytes::from_static(b"a\tb"));
         Event { revision: 9, time_ms: 5, user, key, item, previous }
+    }
+
+    fn line(event: &Event, values: Values) -> String {
+        String::from_utf8(super::line(event, values, Escaping::Pipe)).unwrap()
     }
 
     fn item(create_revision: u64) -> Item {

@@ -19,6 +19,8 @@ use crate::outcome::{Exit, Failure};
 use crate::signals::exit_of;
 use crate::terminal::Terminal;
 
+pub(crate) mod child;
+
 /// The name of the hidden subcommand that runs an external command.
 pub const NAME: &str = "__exec";
 

@@ -7,8 +7,7 @@ use std::io::{ErrorKind, IsTerminal, Write};
 
 use clap::ValueEnum;
 use clap::builder::{EnumValueParser, PossibleValue, StringValueParser, TypedValueParser};
-use rustix::fs::{FileType, fstat};
-use rustix::io::{dup, ioctl_fionread};
+use rustix::io::dup;
 use serde_json::{Map, Value};
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
@@ -16,6 +15,9 @@ use tokio::net::unix::pipe::Sender;
 use crate::escape::escaped;
 use crate::outcome::Failure;
 use crate::table::Table;
+
+pub(crate) mod delivery;
+mod destination;
 
 /// The output format of a single result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
@@ -134,8 +136,8 @@ impl<W: Write> Output<W> {
 /// How plain output writes keys and values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Escaping {
-    /// Write the data byte for byte, as files and pipes need.
-    Off,
+    /// Write the data byte for byte, as files and pipes need, unless it would split a line.
+    Pipe,
     /// Escape control characters, because a terminal would interpret them.
     Terminal,
 }
@@ -143,22 +145,24 @@ pub enum Escaping {
 impl Escaping {
     /// Chooses escaping if stdout is a terminal.
     pub fn for_stdout() -> Escaping {
-        if std::io::stdout().is_terminal() { Escaping::Terminal } else { Escaping::Off }
+        if std::io::stdout().is_terminal() { Escaping::Terminal } else { Escaping::Pipe }
     }
 
-    /// Formats a key or value that shares its line with other fields. On a terminal, control
-    /// characters (including newlines and tabs) and invalid UTF-8 are escaped.
+    /// Formats a key or value in output that has one item per line. On a terminal, control
+    /// characters (including newlines and tabs) and invalid UTF-8 are escaped. Elsewhere, only a
+    /// field with a line break is escaped. A carriage return counts as one, because it ends a line
+    /// in Python, Java and Node.js.
     pub fn field(self, bytes: &[u8]) -> Cow<'_, [u8]> {
-        match self {
-            Escaping::Off => bytes.into(),
-            Escaping::Terminal => escaped(bytes).into_bytes().into(),
+        if self == Escaping::Pipe && !bytes.contains(&b'\n') && !bytes.contains(&b'\r') {
+            return bytes.into();
         }
+        escaped(bytes).into_bytes().into()
     }
 
     /// Formats a value that is printed on its own, as by `holdfast get`. Newlines, tabs and
     /// backslashes are never escaped.
     pub fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
-        if self == Escaping::Off {
+        if self == Escaping::Pipe {
             return bytes.into();
         }
         let mut text = String::new();
@@ -180,7 +184,7 @@ impl Escaping {
 /// allows in strings. One of them, U+009B, would start a terminal control sequence.
 pub fn json_text(value: &Value) -> String {
     let text = value.to_string();
-    if !text.contains(char::is_control) || Escaping::for_stdout() == Escaping::Off {
+    if !text.contains(char::is_control) || Escaping::for_stdout() == Escaping::Pipe {
         return text;
     }
     let escape = |letter: char| {
@@ -207,14 +211,6 @@ pub async fn reader_gone() {
         return;
     }
     pending::<()>().await;
-}
-
-/// The number of unread bytes in the stdout pipe, or 0 if stdout is not a pipe.
-pub fn unread_bytes() -> u64 {
-    let stdout = rustix::stdio::stdout();
-    let is_pipe =
-        fstat(stdout).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
-    if is_pipe { ioctl_fionread(stdout).unwrap_or(0) } else { 0 }
 }
 
 /// Streams a list page by page: as one line per item, as a table, or as a single JSON object for

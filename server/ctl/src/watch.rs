@@ -1,32 +1,27 @@
 //! `holdfast watch`: prints changes to keys, or runs a command for each revision.
 
 use std::ffi::OsString;
-use std::pin::pin;
-use std::process::Stdio;
 
 use client::Event;
 use protocol::{EventKind, KeyRange, Watch};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use support::json::Values;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
 use tokio::task::yield_now;
 
 use crate::connect::{ConnectArgs, block_on, revision_arg, word_parser};
 use crate::events::{RetryingWatch, line, object};
-use crate::exec::{self, Placement};
+use crate::exec::child::{self, ChildExit, exit_by_signal};
 use crate::outcome::{Exit, Failure};
-use crate::output::{Format, Output, OutputArgs, json_text, reader_gone};
+use crate::output::{Escaping, Format, Output, OutputArgs, json_text, reader_gone};
 use crate::range::RangeArgs;
-use crate::signals::{Signals, exit_of};
-use crate::terminal::Terminal;
+use crate::signals::Signals;
 
 /// The environment variable that passes the revision to the child command.
 const REVISION_VARIABLE: &str = "HOLDFAST_REVISION";
 
 const LONG_ABOUT: &str = "\
 Watches a key or a range of keys and prints one line per change: the revision, the kind of \
-change (created, set or deleted), the key and the value.
+change (created, set or deleted), the key and the value. A key or value with a line break is \
+escaped, and so is a key with a tab; `-o json` carries any bytes.
 
 No change is missed. If a node fails, the watch resumes at the same position on another node. \
 While no node is reachable, the command keeps retrying. --revision replays earlier changes that \
@@ -96,14 +91,6 @@ enum Only {
     Deleted,
 }
 
-/// How one execution of the child command ended.
-enum ChildExit {
-    /// The command exited, and this process received no signal.
-    Exited(Exit),
-    /// The command exited after this process received a termination signal.
-    Signaled(Signal),
-}
-
 /// Runs `holdfast watch`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let range = args.range.select(args.key.as_ref(), KeyRange::key, "holdfast watch")?;
@@ -146,20 +133,21 @@ impl Args {
 
     async fn write_all(&self, watcher: &mut RetryingWatch) -> Result<Exit, Failure> {
         let (mut output, mut left) = (Output::stdout(), self.limit.unwrap_or(u64::MAX));
+        let escaping = Escaping::for_stdout();
         while left > 0 {
-            let mut text = String::new();
+            let mut text = Vec::new();
             for event in watcher.next().await? {
                 if left == 0 {
                     break;
                 }
                 left -= 1;
                 match self.output.format {
-                    Format::Plain => text.push_str(&line(&event, self.values())),
-                    Format::Json => text.push_str(&json_text(&object(&event, self.values()))),
+                    Format::Plain => text.extend(line(&event, self.values(), escaping)),
+                    Format::Json => text.extend(json_text(&object(&event, self.values())).bytes()),
                 }
-                text.push('\n');
+                text.push(b'\n');
             }
-            if !output.write(text.as_bytes())? {
+            if !output.write(&text)? {
                 break;
             }
         }
@@ -222,59 +210,9 @@ impl Args {
         events: &[Event],
         signals: &mut Signals,
     ) -> Result<ChildExit, Failure> {
-        let failed = |error| Failure::failed(format!("cannot run the command: {error}"));
-        let lines: Vec<String> =
+        let input: String =
             events.iter().map(|event| object(event, self.values()).to_string() + "\n").collect();
-        let terminal = Terminal::open();
-        let mut command = Command::from(exec::command(&self.command, Placement::Background)?);
-        command.env(REVISION_VARIABLE, revision.to_string()).stdin(Stdio::piped());
-        // Without a terminal, give the command its own process group, so that forwarded signals
-        // also reach its descendants. With a terminal, the command stays in this process's group,
-        // so that it can prompt for a password.
-        if terminal.is_none() {
-            command.process_group(0);
-        }
-        let mut process = command.spawn().map_err(failed)?;
-        let pid = process.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        let pid = pid.expect("a child has a PID until it is reaped");
-        let mut stdin = process.stdin.take().expect("stdin is piped");
-        // Ignore write errors: the command need not read its stdin.
-        let mut write = pin!(async move {
-            stdin.write_all(lines.concat().as_bytes()).await.ok();
-        });
-        let (mut is_written, mut received) = (false, None);
-        let status = loop {
-            tokio::select! {
-                biased;
-                signal = signals.next() => {
-                    received = Some(signal);
-                    forward_signal(signal, pid, terminal.as_ref());
-                }
-                () = &mut write, if !is_written => is_written = true,
-                status = process.wait() => break status,
-            }
-        };
-        let exit = exec::exit_after(status)?;
-        Ok(received.map_or(ChildExit::Exited(exit), ChildExit::Signaled))
+        let variables = [(REVISION_VARIABLE, revision.to_string())];
+        child::run(&self.command, &variables, input.as_bytes(), signals).await
     }
-}
-
-/// Forwards a signal to the child command. Errors are ignored, because the command may have exited
-/// already.
-fn forward_signal(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
-    match terminal {
-        None => kill_process_group(command, signal).ok(),
-        // The terminal has already delivered ctrl-C to the command.
-        Some(terminal) if signal == Signal::INT && terminal.is_ours() => None,
-        Some(_) => kill_process(command, signal).ok(),
-    };
-}
-
-/// Ends this process in the conventional way after `signal`. For SIGINT, the process kills itself
-/// with that signal. For other signals, returns the exit code 128 plus the signal number.
-fn exit_by_signal(signal: Signal) -> Result<Exit, Failure> {
-    if signal == Signal::INT {
-        exec::end_interrupted()?;
-    }
-    Ok(exit_of(signal.as_raw()))
 }

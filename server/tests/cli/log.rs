@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 
 use crate::support::{Node, Run, assert_line, run_with_input, words};
 
+mod delivery;
+
 /// Runs `holdfast log` with the words of `line`.
 fn log(node: &Node, line: &str) -> Run {
     node.run(&words(&format!("log {line}")))
@@ -145,8 +147,10 @@ fn lines_continue_exactly_once_after_an_outage() {
 #[test]
 fn oversized_line_is_named_after_the_earlier_lines_are_stored() {
     let node = Node::start_with(&["--value-bytes-max", "16KiB"]);
-    let failed = append_lines(&node, "l", &format!("a\nb\n{}\nc\n", "x".repeat(17 << 10)))
-        .expect(1, &["line 3: ", "lines 1 to 2 are stored, and no later line is stored"]);
+    let failed = append_lines(&node, "l", &format!("a\nb\n{}\nc\n", "x".repeat(17 << 10))).expect(
+        1,
+        &["line 3: ", "lines 1 to 2 are stored, and no later line is stored"],
+    );
     assert_eq!((failed.text().lines().count(), read(&node, "l").as_str()), (2, "a b"));
 }
 
@@ -189,7 +193,7 @@ fn consumer_commits_only_what_it_has_printed() {
     assert_line(log(&node, "list").text(), &["l ", " c ", &format!(" {} ", positions[3]), " 1"]);
     assert_eq!(read(&node, "l --as c"), "d");
     assert_eq!(read(&node, "l --as c"), "");
-    assert_eq!(read(&node, &format!("l --as c --from {}", positions[2])), "c d");
+    assert_eq!(read(&node, &format!("l --as new --from {}", positions[2])), "c d");
     log(&node, "move l c --to beginning").expect(0, &[]);
     assert_eq!(read(&node, "l --as c --limit 1"), "a");
     log(&node, "forget l --consumer c").expect(0, &[]);
@@ -222,8 +226,8 @@ fn reader_of_trimmed_messages_fails_unless_it_skips_them() {
     assert_eq!(read(&node, "l --as c"), "");
     assert_eq!(read(&node, "l"), "c d");
     // Regression: the move of a consumer skipped messages without an error.
-    log(&node, &format!("read l --as c --from {}", positions[0])).expect(1, &["messages_missed"]);
-    for line in ["read l --from", "read l --as c --from", "move l c --to", "trim l --before"] {
+    log(&node, &format!("read l --as d --from {}", positions[0])).expect(1, &["messages_missed"]);
+    for line in ["read l --from", "read l --as e --from", "move l c --to", "trim l --before"] {
         log(&node, &format!("{line} 1000000")).expect(1, &["future_revision"]);
     }
 }
@@ -233,7 +237,7 @@ fn reader_of_trimmed_messages_fails_unless_it_skips_them() {
 fn consumer_that_skips_missed_messages_ends_with_its_log() {
     let (node, _) = node_with_a_log();
     let mut follower = node.spawn(&words("log read l --follow --as c --skip-missed"));
-    follower.read_line();
+    follower.read_until(|line| line.ends_with('d'));
     wait::until("the consumer commits", || status(&node)["consumers"][0]["lag"] == 0);
     log(&node, "delete l").expect(0, &[]);
     follower.finish().expect(4, &["fenced"]);

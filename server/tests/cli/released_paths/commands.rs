@@ -128,7 +128,6 @@ fn commands_outcome() {
 fn commands_output() {
     use server::commands::output::{
         Format, ListFormat, ListOutputArgs, Listing, Output, OutputArgs, insert_bytes, reader_gone,
-        unread_bytes,
     };
     variants! { Format: Plain Json }
     variants! { ListFormat: Plain Json Table }
