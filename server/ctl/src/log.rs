@@ -5,6 +5,7 @@ use crate::outcome::{Exit, Failure};
 
 mod append;
 mod delete;
+mod discard;
 mod forget;
 mod list;
 mod move_consumer;
@@ -24,10 +25,10 @@ Permissions and quotas apply to the name of a log as if it were a key.";
 const AFTER_HELP: &str = "\
 Examples:
   holdfast log append orders 'order 17 was paid'
-  tail -f app.log | holdfast log append app --lines
-  holdfast log read orders --follow --as billing     resume at the consumer's position
+  holdfast log read orders --follow --as billing         resume at the consumer's position
+  holdfast log read jobs --follow --as worker -- ./work  run a command for each message
   holdfast log retain orders --age 7d --bytes 1GiB
-  holdfast log list                                  show sizes and consumer lag";
+  holdfast log list                                      show sizes and consumer lag";
 
 /// Append to, read and manage logs of messages
 #[derive(Debug, clap::Args)]

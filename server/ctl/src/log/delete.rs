@@ -1,13 +1,19 @@
 //! `holdfast log delete`: deletes a log.
 
 use serde_json::json;
+use support::text::counted;
 
 use super::target::LogArgs;
+use crate::escape::escaped;
 use crate::outcome::{Exit, Failure};
 
 const LONG_ABOUT: &str = "\
-Deletes a log with its messages, retention limits, producers and consumers. Running producers and \
-consumers fail. Deleting also works if the cluster is full.";
+Deletes a log with its messages, retention limits, producers and consumers. The command refuses \
+while a consumer has unread messages, unless --force is given. Such a consumer then fails with \
+`messages_missed`, also if the log is created again. Running producers and consumers fail. \
+Deleting also works if the cluster is full.
+
+Deleting requires the permissions `manage` and `read`.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -17,12 +23,29 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub(super) struct Args {
+    /// Delete the log even if consumers have unread messages
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     target: LogArgs,
 }
 
 pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
-    let (log, _) = args.target.existing().await?;
+    let (log, status) = args.target.existing().await?;
+    let mut behind = status.consumers.iter().filter(|consumer| consumer.lag > 0);
+    if let Some(first) = behind.next().filter(|_| !args.force) {
+        let (name, unread) = (escaped(&first.name), counted(first.lag, "unread message"));
+        let others = match behind.count() as u64 {
+            0 => String::new(),
+            count => format!(" (and {} behind)", counted(count, "more consumer")),
+        };
+        let message =
+            format!("consumer `{name}` of log `{}` has {unread}{others}", args.target.name);
+        return Err(Failure::failed(message).hint(
+            "nothing was deleted; `holdfast log list` shows the consumers, and --force deletes the \
+             log anyway",
+        ));
+    }
     log.delete().await?;
     args.target.report(json!({ "deleted": true }))
 }

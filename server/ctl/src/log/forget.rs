@@ -48,9 +48,8 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
         return args.target.report(json!({ "consumer": name, "removed": true }));
     }
     let name = args.cursor.producer.as_deref().expect("clap requires one of the two flags");
-    // The status counts the producers, but does not name them.
-    if status.producers == 0 {
-        return Err(missing("producer", name));
+    if !log.producers().await?.iter().any(|producer| producer.name == name) {
+        return Err(missing("producer", name).hint("`holdfast log list` shows the producers"));
     }
     log.forget_producer(name).await?;
     args.target.report(json!({ "producer": name, "removed": true }))

@@ -2,7 +2,8 @@
 
 use std::ffi::OsString;
 
-use protocol::{ConsumerStatus, KeyRange, LogStatus};
+use client::{Client, ProducerStatus};
+use protocol::{ConsumerStatus, ErrorCode, KeyRange, LogStatus};
 use serde_json::{Value, json};
 use state::log_name_id;
 use support::units::format_bytes;
@@ -17,7 +18,9 @@ const LONG_ABOUT: &str = "\
 Lists each log with its first retained position, its last position, the number and size of its \
 messages, and its retention limits. A second table has each consumer's position and lag, which is \
 the number of retained messages that it has not read. Both counts are estimates for the part of a \
-merged batch that follows a trim or a consumer's position.
+merged batch that follows a trim or a consumer's position. MISSED shows whether messages were \
+discarded before the consumer had read them. A third table has the number of messages that each \
+named producer has stored.
 
 The JSON output also has the ID that stands \
 for each name in the metrics of a cluster with authentication.
@@ -30,9 +33,10 @@ Examples:
   holdfast log list --prefix tenant-a/ -o json";
 
 const LOG_HEADINGS: [&str; 6] = ["NAME", "FIRST", "LAST", "MESSAGES", "SIZE", "RETENTION"];
-const CONSUMER_HEADINGS: [&str; 4] = ["LOG", "CONSUMER", "POSITION", "LAG"];
+const CONSUMER_HEADINGS: [&str; 5] = ["LOG", "CONSUMER", "POSITION", "LAG", "MISSED"];
+const PRODUCER_HEADINGS: [&str; 3] = ["LOG", "PRODUCER", "MESSAGES"];
 
-/// List the logs with their sizes and the lag of their consumers
+/// List the logs with their sizes, consumers and producers
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub(super) struct Args {
@@ -47,23 +51,53 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     let names = args.prefix.clone().map(bytes_of).map_or_else(KeyRange::all, KeyRange::prefix);
-    let logs = args.connect.cluster()?.client.logs(names).await?;
+    let client = args.connect.cluster()?.client;
+    let logs = client.logs(names).await?;
+    let mut producers = Vec::new();
+    for log in &logs {
+        producers.push(producers_of(&client, log).await?);
+    }
+    let with_producers = || logs.iter().zip(&producers);
     if args.output.format == ListFormat::Json {
-        Output::stdout().json(&json!({ "logs": logs.iter().map(log_json).collect::<Value>() }))?;
+        let logs = with_producers().map(|(log, producers)| log_json(log, producers.as_deref()));
+        Output::stdout().json(&json!({ "logs": logs.collect::<Value>() }))?;
         return Ok(Exit::Done);
     }
-    let mut text = Table::new(&LOG_HEADINGS).lines(logs.iter().map(log_row).collect());
-    let consumers: Vec<Vec<String>> = logs.iter().flat_map(consumer_rows).collect();
-    if !consumers.is_empty() {
-        text.push('\n');
-        text.push_str(&Table::new(&CONSUMER_HEADINGS).lines(consumers));
-    }
+    let producer_rows = with_producers().flat_map(|(log, producers)| {
+        let row =
+            |it: &ProducerStatus| vec![escaped(&log.name), escaped(&it.name), it.count.to_string()];
+        producers.iter().flatten().map(row)
+    });
+    let mut tables = vec![
+        Table::new(&LOG_HEADINGS).lines(logs.iter().map(log_row).collect()),
+        Table::new(&CONSUMER_HEADINGS).lines(logs.iter().flat_map(consumer_rows).collect()),
+        Table::new(&PRODUCER_HEADINGS).lines(producer_rows.collect()),
+    ];
+    tables.retain(|table| !table.is_empty());
+    let text = tables.join("\n");
     Output::stdout().write(text.as_bytes())?;
     for log in logs.iter().filter(|log| log.is_restoring) {
         let name = escaped(&log.name);
         notice(&format!("warning: log `{name}` is unavailable until its restore has finished"));
     }
     Ok(Exit::Done)
+}
+
+/// Returns `None` if the node is too old to list the producers, or the log is being restored.
+async fn producers_of(
+    client: &Client,
+    log: &LogStatus,
+) -> Result<Option<Vec<ProducerStatus>>, Failure> {
+    if log.producers == 0 {
+        return Ok(Some(Vec::new()));
+    }
+    if log.is_restoring {
+        return Ok(None);
+    }
+    match client.log(&log.name).producers().await {
+        Err(error) if error.code() == ErrorCode::UnsupportedVersion => Ok(None),
+        producers => Ok(Some(producers?)),
+    }
 }
 
 fn log_row(log: &LogStatus) -> Vec<String> {
@@ -81,13 +115,15 @@ fn log_row(log: &LogStatus) -> Vec<String> {
 }
 
 fn consumer_rows(log: &LogStatus) -> impl Iterator<Item = Vec<String>> {
-    log.consumers.iter().map(|ConsumerStatus { name, position, lag, .. }| {
-        vec![escaped(&log.name), escaped(name), position.to_string(), lag.to_string()]
+    log.consumers.iter().map(|ConsumerStatus { name, position, lag, has_missed }| {
+        let missed = if *has_missed { "yes" } else { "no" }.to_owned();
+        vec![escaped(&log.name), escaped(name), position.to_string(), lag.to_string(), missed]
     })
 }
 
 /// Names are always UTF-8, so they need no `_hex` form.
-fn log_json(log: &LogStatus) -> Value {
+fn log_json(log: &LogStatus, producers: Option<&[ProducerStatus]>) -> Value {
+    let producer = |it: &ProducerStatus| json!({ "name": String::from_utf8_lossy(&it.name), "messages": it.count });
     json!({
         "name": String::from_utf8_lossy(&log.name),
         "id": log_name_id(&log.name),
@@ -98,6 +134,7 @@ fn log_json(log: &LogStatus) -> Value {
         "retention": retention_json(log.retention),
         "restoring": log.is_restoring,
         "producers": log.producers,
+        "named_producers": producers.map(|it| it.iter().map(producer).collect::<Value>()),
         "consumers": log.consumers.iter().map(consumer_json).collect::<Value>(),
     })
 }
@@ -108,5 +145,6 @@ fn consumer_json(consumer: &ConsumerStatus) -> Value {
         "id": log_name_id(&consumer.name),
         "position": consumer.position,
         "lag": consumer.lag,
+        "missed": consumer.has_missed,
     })
 }
