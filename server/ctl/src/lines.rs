@@ -3,36 +3,42 @@
 //! A line is arbitrary bytes, so it need not be UTF-8. Line endings and byte order marks follow
 //! [`support::text::normalize`].
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
 use bytes::Bytes;
 use protocol::VALUE_BYTES_MAX;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
 
-use self::utf16::Utf16;
+pub(crate) use self::encoding::{Encoding, START_BYTES};
+pub(crate) use self::splitter::{Limit, Line, Oversized, Splitter};
 use crate::outcome::Failure;
 use crate::signals::exit_of;
 
-mod utf16;
+mod encoding;
+mod splitter;
 
 /// The size of the input buffer. It also bounds the total size of a batch's lines after the first.
 const BUFFER_BYTES: usize = 64 << 10;
 
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// The limit of an input whose receiver checks the size of each line.
+const ANY_VALUE: Limit = Limit { bytes_max: VALUE_BYTES_MAX, oversized: None, hint: None };
 
 /// The lines of stdin, without their line endings. Another thread reads them.
 pub(crate) struct Lines {
-    batches: mpsc::Receiver<Result<Vec<Bytes>, Failure>>,
+    batches: mpsc::Receiver<Result<Vec<Line>, Failure>>,
 }
 
 impl Lines {
     pub(crate) fn stdin() -> Lines {
+        Lines::stdin_within(ANY_VALUE)
+    }
+
+    pub(crate) fn stdin_within(limit: Limit) -> Lines {
         let (sender, batches) = mpsc::channel(1);
         std::thread::spawn(move || {
-            let read =
-                read_all(io::stdin().lock(), |batch| sender.blocking_send(Ok(batch)).is_ok());
-            if let Err(failure) = read {
+            let deliver = |batch| sender.blocking_send(Ok(batch)).is_ok();
+            if let Err(failure) = read_all(io::stdin().lock(), limit, deliver) {
                 // The command may have ended already.
                 sender.blocking_send(Err(failure)).ok();
             }
@@ -42,8 +48,13 @@ impl Lines {
 
     /// Waits for one line, and returns it with the complete lines that have arrived after it.
     /// Returns `None` at the end of the input.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
+    pub(crate) async fn next_lines(&mut self) -> Result<Option<Vec<Line>>, Failure> {
         self.batches.recv().await.transpose()
+    }
+
+    /// Like [`Lines::next_lines`], but returns only their values.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
+        Ok(self.next_lines().await?.map(|lines| lines.into_iter().map(|line| line.value).collect()))
     }
 }
 
@@ -76,95 +87,66 @@ pub(crate) fn interrupted(signal: Signal) -> Failure {
 
 /// Passes batches of lines to `deliver`, until the input ends or `deliver` returns `false`.
 fn read_all(
-    input: impl BufRead + 'static,
-    mut deliver: impl FnMut(Vec<Bytes>) -> bool,
+    mut input: impl BufRead,
+    limit: Limit,
+    mut deliver: impl FnMut(Vec<Line>) -> bool,
 ) -> Result<(), Failure> {
-    let mut input = BufReader::with_capacity(BUFFER_BYTES, decoded(input)?);
-    let (mut batch, mut number) = (Vec::new(), 0_u64);
+    let start = start_of(&mut input);
+    let start = start.map_err(|error| Failure::failed(format!("cannot read stdin: {error}")))?;
+    let mut splitter = Splitter::new(Encoding::of(&start, "stdin")?, limit);
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(start).chain(input));
+    let (mut batch, mut number) = (Vec::new(), 1_u64);
     loop {
         // The batch is empty whenever this read can block or fail.
-        let (mut line, limit) = (Vec::new(), VALUE_BYTES_MAX + BYTE_ORDER_MARK.len() + 3);
-        number += 1;
-        let read = input.by_ref().take(limit as u64).read_until(b'\n', &mut line);
-        let read = read.map_err(|error| {
-            Failure::failed(format!("cannot read line {number} of stdin: {error}"))
-        })?;
-        let has_ending = line.pop_if(|last| *last == b'\n').is_some();
-        line.pop_if(|last| has_ending && *last == b'\r');
-        let mut line = Bytes::from(line);
-        if line.starts_with(BYTE_ORDER_MARK) {
-            line = line.slice(BYTE_ORDER_MARK.len()..);
-        }
-        if read == limit || line.len() > VALUE_BYTES_MAX {
-            let message = format!("line {number} exceeds the limit of {VALUE_BYTES_MAX} bytes");
-            let failure = Failure::failed(message);
-            return Err(if line.contains(&b'\r') {
-                failure.hint("if carriage returns end the lines, convert them: tr '\\r' '\\n'")
-            } else {
-                failure
-            });
-        }
-        if !has_ending {
-            // A lone carriage return ends a line only in an input without line feeds.
-            let is_ending = |byte: &u8| number == 1 && *byte == b'\r';
-            batch.extend(line.split(is_ending).map(|part| line.slice_ref(part)));
-            batch.pop_if(|last| last.is_empty());
-            if !batch.is_empty() {
-                deliver(batch);
+        let bytes = match input.fill_buf() {
+            Ok([]) => break,
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) => {
+                return Err(Failure::failed(format!(
+                    "cannot read line {number} of stdin: {error}"
+                )));
             }
+        };
+        let count = splitter.push(bytes);
+        input.consume(count);
+        let mut taken = Ok(());
+        if splitter.is_ready() {
+            taken = splitter.take(|| format!("line {number}")).map(|line| batch.push(line));
+            number += 1;
+        }
+        let is_due = !batch.is_empty() && (input.buffer().is_empty() || taken.is_err());
+        if is_due && !deliver(std::mem::take(&mut batch)) {
             return Ok(());
         }
-        batch.push(line);
-        if !input.buffer().contains(&b'\n') && !deliver(std::mem::take(&mut batch)) {
-            return Ok(());
-        }
+        taken?;
     }
+    let last = splitter.take(|| format!("line {number}"))?;
+    if number == 1 && last.oversized.is_none() {
+        // A lone carriage return ends a line only in an input without line feeds.
+        let mut parts = last.value.split(|byte| *byte == b'\r').peekable();
+        while let Some(part) = parts.next() {
+            let (value, has_ending) = (last.value.slice_ref(part), parts.peek().is_some());
+            batch.push(Line { value, oversized: None, has_ending });
+        }
+    } else {
+        batch.push(last);
+    }
+    batch.pop_if(|last| last.value.is_empty());
+    if !batch.is_empty() {
+        deliver(batch);
+    }
+    Ok(())
 }
 
-/// Recognizes the encoding by the first bytes, without waiting for more than the first line.
-///
-/// UTF-16 without a byte order mark is refused instead of converted, because it may be binary data.
-fn decoded(mut input: impl BufRead + 'static) -> Result<Box<dyn Read>, Failure> {
-    let mut start = Vec::new();
-    let unreadable = |error| Failure::failed(format!("cannot read stdin: {error}"));
-    let is_utf16 = has_utf16_lines(input.fill_buf().map_err(unreadable)?);
-    input.by_ref().take(4).read_until(b'\n', &mut start).map_err(unreadable)?;
-    let refuse = |encoding: &str| {
-        let failure = Failure::usage(format!("stdin looks like {encoding}"));
-        Err(failure.hint("convert the input to UTF-8, for example with `iconv`"))
-    };
-    let unit: Option<fn([u8; 2]) -> u16> = match start[..] {
-        [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] | [1..=255, 0, 0, 0] | [0, 0, 0, 1..=255] => {
-            return refuse("UTF-32");
-        }
-        [0xFF, 0xFE, ..] => Some(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] => Some(u16::from_be_bytes),
-        [1..=255, 0, 1..=255, 0] | [1..=255, 0, b'\n'] | [0, 1..=255, 0, 1..=255] => {
-            return refuse("UTF-16 without a byte order mark");
-        }
-        _ if is_utf16 => return refuse("UTF-16 without a byte order mark"),
-        _ => None,
-    };
-    let input = Cursor::new(start).chain(input);
-    Ok(match unit {
-        Some(unit) => Box::new(Utf16::new(input, unit)),
-        None => Box::new(input),
-    })
-}
-
-/// Returns whether the start of an input is UTF-16 text with a line feed. Text in UTF-8 never is,
-/// because that line feed has a zero byte.
-fn has_utf16_lines(start: &[u8]) -> bool {
-    [u16::from_le_bytes, u16::from_be_bytes].into_iter().any(|unit| {
-        let units = start.as_chunks().0.iter().map(|bytes| unit(*bytes));
-        // The start may end within a surrogate pair.
-        let mut text = char::decode_utf16(units.clone().chain([0xDC00])).collect::<Vec<_>>();
-        text.pop();
-        units.clone().any(|it| it == u16::from(b'\n'))
-            && text
-                .iter()
-                .all(|it| it.as_ref().is_ok_and(|it| it.is_whitespace() || !it.is_control()))
-    })
+/// Reads enough of the input to recognize its encoding, without waiting for more than a line.
+fn start_of(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
+    let mut start = input.fill_buf()?.to_vec();
+    input.consume(start.len());
+    if (1..START_BYTES).contains(&start.len()) && !start.contains(&b'\n') {
+        input.take((START_BYTES - start.len()) as u64).read_until(b'\n', &mut start)?;
+    }
+    Ok(start)
 }
 
 #[cfg(test)]
@@ -173,9 +155,13 @@ mod tests {
 
     /// Reads `input` one byte at a time, and returns its lines and the failure's message.
     fn read(input: &[u8]) -> (Vec<Bytes>, Option<String>) {
+        read_within(input, Limit { bytes_max: 100, ..ANY_VALUE })
+    }
+
+    fn read_within(input: &[u8], limit: Limit) -> (Vec<Bytes>, Option<String>) {
         let (input, mut lines) = (BufReader::with_capacity(1, Cursor::new(input.to_vec())), vec![]);
-        let result = read_all(input, |batch| {
-            lines.extend(batch);
+        let result = read_all(input, limit, |batch| {
+            lines.extend(batch.into_iter().map(|line| line.value));
             true
         });
         (lines, result.err().map(|failure| failure.message))
@@ -224,7 +210,7 @@ mod tests {
     /// Regression: only text that starts with Latin letters was recognized.
     #[test]
     fn utf16_in_any_script_is_refused() {
-        let refusal = |input: Vec<u8>| read_all(Cursor::new(input), |_| true).err();
+        let refusal = |input: Vec<u8>| read_all(Cursor::new(input), ANY_VALUE, |_| true).err();
         for text in ["Привет\nмир\n", "\nblank", "上海\r\n😀"] {
             for input in [utf16(text), swapped(&utf16(text))] {
                 assert!(refusal(input).unwrap().message.contains("UTF-16"), "{text}");
@@ -237,11 +223,21 @@ mod tests {
     #[test]
     fn invalid_line_is_named_after_the_earlier_lines_were_delivered() {
         let after_utf16 = |rest: &[u8]| [&utf16("\u{feff}a\n")[..], rest].concat();
-        let long = [&b"a\n"[..], &vec![b'x'; VALUE_BYTES_MAX + 1]].concat();
+        let long = [&b"a\n"[..], &[b'x'; 101]].concat();
         for input in [after_utf16(b"b"), after_utf16(b"\0\xdc\n\0"), long] {
             let (lines, message) = read(&input);
             assert_eq!(lines, ["a"]);
             assert!(message.unwrap().contains("line 2"));
+        }
+    }
+
+    #[test]
+    fn truncation_keeps_whole_characters_in_every_encoding() {
+        let limit = Limit { bytes_max: 6, oversized: Some(Oversized::Truncate), hint: None };
+        let text = format!("\u{feff}123456\r\n1234567\n{}\na{0}\nb\n", "😀".repeat(20));
+        for input in [text.clone().into_bytes(), utf16(&text)] {
+            let lines = ["123456", "123456", "😀", "a😀", "b"].map(Bytes::from).to_vec();
+            assert_eq!(read_within(&input, limit), (lines, None));
         }
     }
 

@@ -6,9 +6,11 @@ use crate::outcome::{Exit, Failure};
 mod append;
 mod delete;
 mod discard;
+mod follow;
 mod forget;
 mod list;
 mod move_consumer;
+mod producing;
 mod read;
 mod retain;
 mod retention;
@@ -25,6 +27,7 @@ Permissions and quotas apply to the name of a log as if it were a key.";
 const AFTER_HELP: &str = "\
 Examples:
   holdfast log append orders 'order 17 was paid'
+  holdfast log append app --follow app.log --as web-1    ship a file across its rotations
   holdfast log read orders --follow --as billing         resume at the consumer's position
   holdfast log read jobs --follow --as worker -- ./work  run a command for each message
   holdfast log retain orders --age 7d --bytes 1GiB

@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 use crate::support::{Node, Run, assert_line, run_with_input, words};
 
 mod delivery;
+mod follow;
+mod manage;
+mod resume;
 
 /// Runs `holdfast log` with the words of `line`.
 fn log(node: &Node, line: &str) -> Run {
@@ -149,7 +152,7 @@ fn oversized_line_is_named_after_the_earlier_lines_are_stored() {
     let node = Node::start_with(&["--value-bytes-max", "16KiB"]);
     let failed = append_lines(&node, "l", &format!("a\nb\n{}\nc\n", "x".repeat(17 << 10))).expect(
         1,
-        &["line 3: ", "lines 1 to 2 are stored, and no later line is stored"],
+        &["line 3 exceeds the limit", "lines 1 to 2 are stored, and no later line is stored"],
     );
     assert_eq!((failed.text().lines().count(), read(&node, "l").as_str()), (2, "a b"));
 }

@@ -1,4 +1,4 @@
-//! `holdfast log append`: appends one message, or each line of stdin.
+//! `holdfast log append`: appends one message, or each line of stdin or of a followed file.
 
 use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
@@ -6,15 +6,18 @@ use std::io::Write;
 use std::pin::pin;
 
 use bytes::Bytes;
-use client::{AppendOptions, Error, Producer, ProducerOptions, Receipt};
-use protocol::{Certainty, ErrorCode};
+use client::{AppendOptions, Producer, ProducerOptions, Receipt, Resumption};
+use protocol::Certainty;
+use serde_json::json;
 use support::text::counted;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::follow::{self, FollowArgs};
+use super::producing::{LineArgs, failure_of, message_of};
 use super::target::{LogArgs, name_arg};
 use crate::connect::{block_on, position_arg};
-use crate::lines::{self, Lines};
+use crate::lines::{self, Limit, Line, Lines};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, notice};
 use crate::printer::Printer;
@@ -40,29 +43,44 @@ and a byte order mark are removed, and UTF-16 is converted to UTF-8. The command
 --timeout through an outage, or for 30s without that flag. A failure says which lines are stored, \
 and which are in doubt.
 
-With --lines and --as, the cluster counts the producer's stored messages, and the command skips \
-that many lines. After a failure, run it again with the same input to store each line exactly \
-once. Use another name for another input. A single VALUE is never skipped. A second command with \
-the same name makes the first one fail with `fenced` (exit code 4).";
+With --lines and --as, the cluster keeps the count and a checksum of the producer's messages. After \
+a failure, or when the input has grown, run the command again to store each line exactly once: it \
+skips the stored lines, and refuses an input that does not start with them. A last line without an \
+ending may be incomplete, so it is an error unless --complete is given. A single VALUE is never \
+skipped. A second command with the same name makes the first one fail with `fenced` (exit code 4).
+
+With --follow and --as, the command appends each line of FILE exactly once, prints no positions, \
+and waits for more lines, also through an outage. A new producer starts at the beginning of FILE. \
+The cluster stores the place in the file with each batch, so the next run continues there, even \
+after several rotations by renaming or by `copytruncate`. If unread lines may have been deleted or \
+compressed, the command fails unless --skip-missed is given.";
 
 const AFTER_HELP: &str = "\
 Examples:
   holdfast log append orders 'order 17 was paid'
   holdfast log append reports < report.json                     read the message from stdin
-  tail -f app.log | holdfast log append app --lines --timeout 10m
   holdfast log append orders --lines --as import < orders.txt   resume an interrupted import
+  holdfast log append app --follow app.log --as web-1           ship a file across its rotations
   holdfast log append account-1 closed --after 17               fail unless 17 is the last position";
 
 /// Append messages, and print their positions
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+#[command(group = clap::ArgGroup::new("by_line").multiple(true))]
 pub(super) struct Args {
     /// Append each line of stdin, without its line ending, as one message
-    #[arg(long, conflicts_with = "value")]
+    #[arg(long, conflicts_with = "value", group = "by_line")]
     lines: bool,
-    /// Append as this producer; with --lines, skip the lines that it has already stored
+    #[command(flatten)]
+    follow: FollowArgs,
+    /// Append as this producer; with --lines or --follow, skip the lines that it has already stored
     #[arg(long = "as", value_name = "PRODUCER", value_parser = name_arg)]
     producer: Option<String>,
+    /// The input is complete, so store its last line even if that has no ending
+    #[arg(long, requires = "lines")]
+    complete: bool,
+    #[command(flatten)]
+    line: LineArgs,
     /// Append only if this is the log's last position; 0 requires that it never had a message
     #[arg(long, value_name = "POSITION", value_parser = position_arg)]
     #[arg(conflicts_with_all = ["lines", "producer"])]
@@ -75,6 +93,9 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
+    if let (Some(files), Some(name)) = (args.follow.files(), &args.producer) {
+        return block_on(follow::run(&args.follow, files, &args.line, &args.target, name));
+    }
     if args.lines {
         return block_on(append_lines(args));
     }
@@ -95,7 +116,14 @@ async fn append_value(args: &Args, value: Bytes) -> Result<u64, Failure> {
     let options = args.after.into_iter().fold(AppendOptions::new(), AppendOptions::after);
     let positions = log.append_with([value], options).await;
     session.close().await;
-    Ok(positions.map_err(failure_of)?.start)
+    let error = match positions {
+        Ok(positions) => return Ok(positions.start),
+        Err(error) => error,
+    };
+    if let (Some(last), Format::Json) = (error.last_position(), args.target.output.format) {
+        Output::stdout().json(&json!({ "appended": false, "last_position": last }))?;
+    }
+    Err(failure_of(error))
 }
 
 async fn open_producer(args: &Args) -> Result<Producer, Failure> {
@@ -103,11 +131,16 @@ async fn open_producer(args: &Args) -> Result<Producer, Failure> {
     if let Some(name) = &args.producer {
         options = options.named(name);
     }
-    args.target.log()?.producer(options).await.map_err(failure_of)
+    let producer = args.target.log()?.producer(options).await.map_err(failure_of)?;
+    if let Some(name) = args.producer.as_ref().filter(|_| !producer.resumed_source().is_empty()) {
+        let message = format!("producer `{name}` follows a file, and would lose its place in it");
+        return Err(Failure::failed(message).hint("pass another name to --as"));
+    }
+    Ok(producer)
 }
 
 async fn append_lines(args: &Args) -> Result<Exit, Failure> {
-    // Until the producer is open, the lines that earlier commands have stored are unknown.
+    // Until the producer has recognized its input, the lines that earlier commands have stored are unknown.
     let unsent = |failure: Failure| Failure {
         message: format!("{}; this command has appended no line", failure.message),
         ..failure
@@ -119,28 +152,30 @@ async fn append_lines(args: &Args) -> Result<Exit, Failure> {
         producer = open_producer(args) => producer,
     };
     let producer = producer.map_err(unsent)?;
-    let skipped = producer.resumed_count();
-    if let Some(name) = args.producer.as_ref().filter(|_| skipped > 0) {
-        notice(&format!("skipping {} that producer `{name}` has stored", counted(skipped, "line")));
-    }
     let stream = LineStream {
+        args,
+        limit: args.line.limit(&producer),
         producer,
         printer: Printer::stdout(),
-        format: args.target.output.format,
-        sent: Cell::new(skipped),
-        stored: Cell::new(skipped),
+        is_resumed: Cell::new(false),
+        sent: Cell::new(0),
+        stored: Cell::new(0),
+        appended: Cell::new(0),
         unprinted: RefCell::default(),
     };
     let result = stream.run(&mut signals).await;
-    let (stored, sent) = (stream.stored.get(), stream.sent.get());
+    let (stored, sent, appended) = (stream.stored.get(), stream.sent.get(), stream.appended.get());
     stream.printer.finish(stream.unprinted.take()).await;
     if stored == sent {
         // Closing only removes the cursor of an unnamed producer, which would otherwise expire.
         timeout(CLEANUP_TIMEOUT, stream.producer.close()).await.ok();
     }
     let Err(mut failure) = result else { return Ok(Exit::Done) };
-    if stored > skipped {
-        crate::steps::record(format!("appended {}", counted(stored - skipped, "message")));
+    if !stream.is_resumed.get() {
+        return Err(unsent(failure));
+    }
+    if appended > 0 {
+        crate::steps::record(format!("appended {}", counted(appended, "message")));
     }
     if sent > stored {
         failure = failure.hint(if args.producer.is_some() {
@@ -153,19 +188,24 @@ async fn append_lines(args: &Args) -> Result<Exit, Failure> {
 }
 
 /// Copies the lines of stdin to a producer, and their positions to stdout.
-struct LineStream {
+struct LineStream<'a> {
+    args: &'a Args,
+    limit: Limit,
     producer: Producer,
     printer: Printer,
-    format: Format,
+    /// Whether the input has been found to start with the producer's stored messages.
+    is_resumed: Cell<bool>,
     /// The number of the last line that may be stored.
     sent: Cell<u64>,
     /// The number of the last line that is known to be stored.
     stored: Cell<u64>,
+    /// The number of messages that this command has stored.
+    appended: Cell<u64>,
     /// The positions that the printer has not received yet.
     unprinted: RefCell<Vec<u8>>,
 }
 
-impl LineStream {
+impl LineStream<'_> {
     async fn run(&self, signals: &mut Signals) -> Result<(), Failure> {
         let (sender, receipts) = mpsc::channel(UNPRINTED_MAX);
         let mut confirm = pin!(self.confirm(receipts));
@@ -182,42 +222,96 @@ impl LineStream {
         }
     }
 
-    /// Sends the lines that the producer has not stored yet.
-    async fn send(&self, receipts: mpsc::Sender<Receipt>) -> Result<(), Failure> {
-        let (mut lines, mut number) = (Lines::stdin(), 0);
-        while let Some(batch) = lines.next().await? {
+    /// Sends the lines that the producer has not stored yet, and passes on their numbers and
+    /// receipts.
+    async fn send(&self, receipts: mpsc::Sender<(u64, Receipt)>) -> Result<(), Failure> {
+        let (mut lines, mut number) = (Lines::stdin_within(self.limit), 0);
+        let mut resumption = Some(self.producer.resumption());
+        loop {
+            let batch = if resumption.as_ref().is_some_and(Resumption::is_complete) {
+                Some(Vec::new())
+            } else {
+                lines.next_lines().await?
+            };
+            let is_end = batch.is_none();
+            let mut batch = batch.into_iter().flatten();
+            while let Some(resumption) = resumption.as_mut().filter(|it| !it.is_complete())
+                && let Some(line) = batch.next()
+            {
+                number += 1;
+                if let Some(message) = message_of(line, self.limit, None::<fn() -> String>) {
+                    resumption.skip(&message);
+                }
+            }
+            if let Some(resumption) = resumption.take_if(|it| is_end || it.is_complete()) {
+                self.resume(resumption, number)?;
+            }
             for line in batch {
                 number += 1;
-                if number <= self.producer.resumed_count() {
-                    continue;
+                if let Some(message) = self.message(line, number)? {
+                    let room = receipts.reserve().await.expect("`run` drops this future first");
+                    room.send((number, self.producer.send(message).await.map_err(failure_of)?));
+                    self.sent.set(number);
                 }
-                let room = receipts.reserve().await.expect("`run` drops this future first");
-                room.send(self.producer.send(line).await.map_err(|error| {
-                    let failure = failure_of(error);
-                    Failure { message: format!("line {number}: {}", failure.message), ..failure }
-                })?);
-                self.sent.set(number);
+            }
+            if is_end {
+                return Ok(());
             }
         }
-        if number < self.producer.resumed_count() {
-            let message = format!(
-                "the input has only {}, so it differs from the producer's earlier input",
-                counted(number, "line")
-            );
+    }
+
+    /// Checks that the first `lines` lines were the producer's stored messages.
+    fn resume(&self, resumption: Resumption<'_>, lines: u64) -> Result<(), Failure> {
+        let (name, count) =
+            (self.args.producer.as_deref().unwrap_or(""), self.producer.resumed_count());
+        let difference = if resumption.is_complete() {
+            "the input does not start with".to_owned()
+        } else {
+            format!("the input has only {}, so it lacks some of", counted(lines, "line"))
+        };
+        if resumption.finish().is_err() {
+            let stored = counted(count, "message");
+            let message = format!("{difference} the {stored} that producer `{name}` has stored");
             return Err(Failure::failed(message).hint(
-                "nothing was appended; for another input, pass another name to --as, or remove \
-                 the producer with `holdfast log forget`",
+                "for another input, pass another name to --as, or remove the producer with \
+                 `holdfast log forget`; for a file that is rotated, use --follow; --oversized must \
+                 be the same as before",
             ));
         }
+        if count > 0 {
+            notice(&format!(
+                "skipping {} that producer `{name}` has stored",
+                counted(lines, "line")
+            ));
+            if !self.producer.has_fingerprint() {
+                notice(
+                    "warning: they were stored without a checksum, so only their number was checked",
+                );
+            }
+        }
+        self.is_resumed.set(true);
+        self.sent.set(lines);
+        self.stored.set(lines);
         Ok(())
+    }
+
+    /// Returns the message for a new line, or `None` if the line is skipped.
+    fn message(&self, line: Line, number: u64) -> Result<Option<Bytes>, Failure> {
+        if !line.has_ending && self.args.producer.is_some() && !self.args.complete {
+            let message = format!("line {number} has no line ending, so it may be incomplete");
+            return Err(Failure::failed(message).hint(
+                "run the command again when the line is complete, or pass --complete if it is",
+            ));
+        }
+        Ok(message_of(line, self.limit, Some(|| format!("line {number}"))))
     }
 
     /// Prints the position of each line once it is stored. A closed stdout does not stop the
     /// appends.
-    async fn confirm(&self, mut receipts: mpsc::Receiver<Receipt>) -> Result<(), Failure> {
+    async fn confirm(&self, mut receipts: mpsc::Receiver<(u64, Receipt)>) -> Result<(), Failure> {
         let mut waiting = Vec::new();
         while receipts.recv_many(&mut waiting, PRINTED_AT_ONCE).await > 0 {
-            for receipt in waiting.drain(..) {
+            for (number, receipt) in waiting.drain(..) {
                 let position = receipt.await.map_err(|error| {
                     // If this batch was not applied, no later batch was, so no line is in doubt.
                     if error.certainty() == Certainty::NotDone {
@@ -225,8 +319,13 @@ impl LineStream {
                     }
                     failure_of(error)
                 })?;
-                self.stored.set(self.stored.get() + 1);
-                push_position(&mut self.unprinted.borrow_mut(), position, self.format);
+                self.stored.set(number);
+                self.appended.set(self.appended.get() + 1);
+                push_position(
+                    &mut self.unprinted.borrow_mut(),
+                    position,
+                    self.args.target.output.format,
+                );
             }
             self.printer.write(self.unprinted.take()).await?;
         }
@@ -240,14 +339,4 @@ fn push_position(output: &mut Vec<u8>, position: u64, format: Format) {
         Format::Json => writeln!(output, "{{\"position\":{position}}}"),
     };
     written.expect("writing to memory succeeds");
-}
-
-fn failure_of(error: Error) -> Failure {
-    let limit = if error.is_quota_exceeded() {
-        "raise the limit with `holdfast quota set`"
-    } else {
-        "add disk space or memory to the nodes"
-    };
-    let hint = format!("free space with `holdfast log trim` or `holdfast log retain`, or {limit}");
-    Failure::from(error).hint_if(ErrorCode::ResourceExhausted, hint)
 }
