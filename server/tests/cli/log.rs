@@ -9,6 +9,7 @@ use crate::support::{Node, Run, assert_line, run_with_input, words};
 mod delivery;
 mod follow;
 mod manage;
+mod pipeline;
 mod resume;
 
 /// Runs `holdfast log` with the words of `line`.
