@@ -233,8 +233,7 @@ fn backup_restores_users_and_roles() {
     let root = |arguments: &[&str]| node.run_as("root", arguments);
     root(&["role", "grant", "app", "read", "--all"]).expect(0, &[]);
     let backup = &node.files().path("backup");
-    node.run_as("app", &["backup", "save", "--force", backup])
-        .expect(0, &["users and roles are not in the backup"]);
+    node.run_as("app", &["backup", "save", backup]).expect(1, &["would omit users, roles"]);
     root(&["role", "grant", "app", "backup"]).expect(0, &[]);
     node.run_as("app", &["backup", "save", "--force", backup]).expect(0, &[]);
     let without = Node::start();

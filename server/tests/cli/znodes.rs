@@ -163,7 +163,7 @@ fn restart_with_a_corrupt_backup_deletes_nothing() {
     target.run(&["backup", "restore", "--restart", &file]).expect(1, &["truncated"]);
     target.restore(truncated, &["--restart"]).expect(1, &["truncated"]);
     assert_eq!(get_import_marker(&target, &[]).json(), before);
-    target.run(&["import", "clear"]).expect(0, &[]);
+    target.run(&["import", "clear", "--without-users"]).expect(0, &[]);
     stat(&target, "/app");
 }
 
@@ -233,7 +233,7 @@ fn reading_the_tree_needs_the_backup_permission() {
 
     node.run_as("app", &["znode", "get", "/app"]).expect(1, &["`backup` permission"]);
     let partial =
-        node.run_as("app", &["backup", "save", "-"]).expect(0, &["neither are any znodes"]);
+        node.run_as("app", &["backup", "save", "-", "--partial"]).expect(0, &["or znodes"]);
     assert!(!partial.stdout.windows(5).any(|bytes| bytes == b"queue"));
 
     node.run_as("root", &["role", "grant", "app", "backup"]).expect(0, &[]);
@@ -351,7 +351,9 @@ fn commands_for_all_keys_neither_show_nor_delete_znodes() {
     let mut session = populate(&address);
     let before = session.tree("/");
     assert_eq!(node.text(&["range"]), "");
-    let exported = node.run(&["export", "etcd", "-"]).expect(0, &["omits 9 znodes"]).stdout;
+    node.run(&["export", "etcd", "-"]).expect(1, &["would omit 9 znodes", "--partial"]);
+    let exported =
+        node.run(&["export", "etcd", "-", "--partial"]).expect(0, &["omits 9 znodes"]).stdout;
     assert!(!exported.windows(5).any(|bytes| bytes == b"queue"));
     node.run(&["del", "--all"]);
     assert_eq!(session.tree("/"), before);
