@@ -33,6 +33,7 @@ PACKAGES = {
     "iptables": "iptables",
     "java": "default-jre-headless",
     "javac": "default-jdk-headless",
+    "logrotate": "logrotate",
     "mkfs.ext4": "e2fsprogs",
     "mkfs.xfs": "xfsprogs",
     "mvn": "maven",
@@ -179,7 +180,7 @@ def rust_tests() -> Iterator[Check]:
     """Every Rust test, including the ignored ones and those of released programs and data."""
     sizes = " ".join(f"{name}={size}" for name, size in TEST_SIZES.items())
     tests = f"HOLDFAST_TEST_EXTRAS=1 PROPTEST_RNG_SEED=$SEED {sizes} cargo test --workspace --tests --no-fail-fast -- --include-ignored"
-    tools = ["faketime", "ip", "mkfs.ext4", "mkfs.xfs", "openssl", "strace", "xz"]
+    tools = ["faketime", "ip", "logrotate", "mkfs.ext4", "mkfs.xfs", "openssl", "strace", "xz"]
     rivals = ["/usr/share/zookeeper/bin/zkServer.sh", "etcd", "redis-server"]
     skips = f"--skip {MUTANT_TEST}"
     for part, seconds in TEST_PARTS.items():
