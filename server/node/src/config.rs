@@ -52,6 +52,7 @@ pub use settings::{SETTINGS, Setting};
 pub use support::address::check_address;
 pub(crate) use support::address::{is_local, is_localhost, is_wildcard};
 pub use support::units::{parse_bytes, parse_duration};
+pub(crate) use variables::ignored_variables;
 pub use variables::unknown_variables;
 
 pub use crate::system_memory::cgroup_memory_limit;
@@ -170,6 +171,8 @@ pub struct NodeConfig {
     pub data: PathBuf,
     /// The key file of an encrypted data directory. `None` stores plaintext.
     pub data_key_file: Option<PathBuf>,
+    /// Whether the node may join without a key file although a member encrypts its data.
+    pub joins_unencrypted: bool,
     /// Whether a new store may be created in a data directory of etcd or ZooKeeper.
     pub ignore_foreign_data: bool,
     /// Whether to forget, at startup, the revocations that the installed lists do not have.

@@ -154,6 +154,18 @@ pub enum Refusal {
         /// The configured cluster.
         expected: ClusterId,
     },
+    /// This empty node would store in plaintext the data that a member encrypts. Fatal for this
+    /// node.
+    #[error(
+        "node {peer} encrypts its data, but node {id} would store that data in plaintext; start \
+         node {id} with --data-key-file and an empty --data, or with --join-unencrypted"
+    )]
+    Unencrypted {
+        /// The member that encrypts its data.
+        peer: NodeId,
+        /// This node.
+        id: NodeId,
+    },
 }
 
 impl Refusal {
@@ -163,6 +175,7 @@ impl Refusal {
             Refusal::Wiped { id }
             | Refusal::Removed { id }
             | Refusal::UnexpectedCluster { id, .. }
+            | Refusal::Unencrypted { id, .. }
             | Refusal::FoundedWithoutUs { id, .. } => *id == node,
             Refusal::WrongAddress { .. }
             | Refusal::Namesake { .. }
@@ -196,11 +209,24 @@ pub struct BootstrapPolicy {
     pub cluster_id: Option<ClusterId>,
 }
 
+/// How a node stores its data.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum Storage {
+    /// The node stores plaintext, and joins no cluster in which a member encrypts its data.
+    #[default]
+    Plaintext,
+    /// The node stores plaintext, and the operator allows that beside encrypted members.
+    PlaintextByChoice,
+    /// The node encrypts its data directory.
+    Encrypted,
+}
+
 /// Bootstraps the cluster, and decides which peers this node dials and accepts.
 #[derive(Clone, Debug)]
 pub struct MembershipGate {
     local: LocalNode,
     policy: BootstrapPolicy,
+    storage: Storage,
     /// The configured peers that were not members at their last handshake.
     empty: BTreeSet<NodeId>,
     /// The future initial members: configured peers that have reported that they are not members
@@ -228,6 +254,7 @@ impl MembershipGate {
         let mut gate = MembershipGate {
             local,
             policy: BootstrapPolicy::default(),
+            storage: Storage::default(),
             empty: BTreeSet::new(),
             candidates: BTreeMap::new(),
             view: None,
@@ -248,6 +275,12 @@ impl MembershipGate {
     pub fn with_policy(mut self, policy: BootstrapPolicy) -> MembershipGate {
         self.local.joins |= policy.cluster_id.is_some();
         MembershipGate { policy, ..self }
+    }
+
+    /// Sets how this node stores its data. Must be called before the first handshake.
+    #[must_use]
+    pub fn with_storage(self, storage: Storage) -> MembershipGate {
+        MembershipGate { storage, ..self }
     }
 
     /// This node's ID and incarnation.
@@ -420,6 +453,7 @@ impl MembershipGate {
             advertise: advertise.to_owned(),
             address: self.local.address.clone(),
             joins: self.is_joining(),
+            is_encrypted: self.storage == Storage::Encrypted,
             known: self.view.clone(),
         }
     }
@@ -455,6 +489,7 @@ impl MembershipGate {
             }
             (None, Some(theirs)) => {
                 self.check_cluster_id(theirs, hello.from.id)?;
+                self.check_storage(theirs, hello)?;
                 // A node that has heard of a cluster must never help to bootstrap another.
                 self.local.joins |= self.policy.is_automatic;
                 // Keep the peer's member list for its addresses, because the cluster's leader may
@@ -509,6 +544,16 @@ impl MembershipGate {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// An initial member is exempt, because its peers have already bootstrapped the cluster with it.
+    fn check_storage(&self, theirs: &ClusterView, hello: &Hello) -> Result<(), Refusal> {
+        let Member { id, incarnation } = self.local.me;
+        let is_initial = theirs.founding.incarnation_of(id) == Some(incarnation);
+        if hello.is_encrypted && self.storage == Storage::Plaintext && !is_initial {
+            return Err(Refusal::Unencrypted { peer: hello.from.id, id });
+        }
+        Ok(())
     }
 
     fn adopt(&self, theirs: &ClusterView, peer: Member) -> Result<HelloOutcome, Refusal> {

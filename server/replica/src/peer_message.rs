@@ -219,6 +219,8 @@ pub struct Hello {
     pub address: String,
     /// Whether the sender is waiting to join a cluster.
     pub joins: bool,
+    /// Whether the sender encrypts its data directory. Releases before 0.2.0 never report that.
+    pub is_encrypted: bool,
     /// The sender's view of the cluster: its initial members and its newest committed membership.
     /// `None` if the sender is not a member yet.
     pub known: Option<ClusterView>,

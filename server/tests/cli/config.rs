@@ -40,15 +40,15 @@ fn check_and_print_support_json_output() {
     let json = |action: &str| {
         let mut command = holdfast(&["config", action, "-o", "json", "--id", "2", "--join"]);
         command.args(["--peers", "1=127.0.0.1:7410,2=127.0.0.1:7411", "--data", "/nowhere"]);
-        command.env("HOLDFAST_SPACE_MAX", "1GiB").env("HOLDFAST_DATA_DIR", "/x");
+        command.env("HOLDFAST_SPACE_MAX", "1GiB").env("HOLDFAST_ENDPOINT", "x");
         run(&mut command)
-            .expect(0, &["warning: HOLDFAST_DATA_DIR", "did you mean HOLDFAST_DATA?"])
+            .expect(0, &["warning: HOLDFAST_ENDPOINT ", "did you mean HOLDFAST_ENDPOINTS?"])
             .json()
     };
     let checked = json("check");
     let summary = json!([checked["node"], checked["nodes"], checked["data"]]);
     assert_eq!(summary, json!([2, 2, "/nowhere"]));
-    assert!(checked["warnings"].to_string().contains("HOLDFAST_DATA_DIR"), "{checked}");
+    assert!(checked["warnings"].to_string().contains("HOLDFAST_ENDPOINT "), "{checked}");
     let printed = json("print");
     for (key, value, source) in [
         ("id", json!(2), "--id"),

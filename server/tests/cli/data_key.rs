@@ -368,6 +368,33 @@ fn cluster_is_converted_and_its_key_is_rotated_without_a_failed_request() {
     run(&mut cluster.serve(1, &old.flags())).expect(2, &[&new.id]);
 }
 
+/// Regression test: a replacement that lacked `--data-key-file` stored all data in plaintext.
+#[test]
+fn node_without_a_key_joins_an_encrypted_cluster_only_by_choice() {
+    let key = KeyFile::new();
+    let mut cluster = Cluster::new(layout(3));
+    (1..=3).for_each(|id| cluster.start_with(id, &key.flags()));
+    (1..=3).for_each(|id| cluster.wait_until_serving(id));
+    cluster.rejoin(3);
+    assert!(!cluster.wait_for_exit(3).success());
+    cluster.wait_for_log(3, "would store that data in plaintext");
+    cluster.start_with(3, &["--join", "--join-unencrypted"]);
+    cluster.change_members(&["member", "replace", "3"]);
+    cluster.wait_for_metric(3, PLAINTEXT_METRIC);
+}
+
+/// Regression test: with a misspelled variable, a new node only warned, and stored plaintext.
+#[test]
+fn misspelled_key_variable_stops_a_new_node() {
+    let (key, cluster) = (KeyFile::new(), Cluster::new(layout(1)));
+    let mut check = holdfast(&["config", "check", "--data"]);
+    for command in [check.arg(cluster.data(1)), &mut cluster.serve(1, &[])] {
+        run(command.env("HOLDFAST_DATA_KEYFILE", &key.path))
+            .expect(2, &["did you mean HOLDFAST_DATA_KEY_FILE?"]);
+    }
+    assert!(!cluster.data(1).join("META").exists());
+}
+
 #[test]
 fn node_without_its_key_is_not_replaced_automatically() {
     let key = KeyFile::new();

@@ -224,6 +224,7 @@ mod tests {
             "data_key_file",
             "ignore_foreign_data",
             "join",
+            "join_unencrypted",
             "tls_cert",
             "tls_key",
             "tls_ca",

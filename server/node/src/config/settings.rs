@@ -129,6 +129,7 @@ impl Default for Draft {
             advertise: String::new(),
             data: PathBuf::from("holdfast-data"),
             data_key_file: None,
+            joins_unencrypted: false,
             ignore_foreign_data: false,
             resets_revocations: false,
             peers: BTreeMap::new(),

@@ -38,13 +38,29 @@ const NON_SETTINGS: [&str; 25] = [
     "INSTANCE_CREDENTIALS",
 ];
 
+/// An environment variable that has no effect.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct IgnoredVariable {
+    pub(crate) message: String,
+    /// Whether the name is so close to a setting that the operator probably relies on that setting.
+    pub(crate) is_misspelled_setting: bool,
+}
+
 /// Returns a warning for each `HOLDFAST_*` variable that the program does not recognize, and one
 /// for all `ETCD_*` variables that configure an etcd server.
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
+    ignored_variables(variables).into_iter().map(|ignored| ignored.message).collect()
+}
+
+/// Like [`unknown_variables`], but also tells which variables are misspelled settings.
+pub(crate) fn ignored_variables(
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Vec<IgnoredVariable> {
     let ours: Vec<String> = SETTINGS.iter().map(|setting| setting.key().to_uppercase()).collect();
-    let known = || ours.iter().map(String::as_str).chain(NON_SETTINGS);
+    let settings = || ours.iter().map(String::as_str).chain(["CONFIG"]);
+    let known = || settings().chain(NON_SETTINGS);
     let mut of_etcd = Vec::new();
-    let mut warnings: Vec<String> = variables
+    let mut ignored: Vec<IgnoredVariable> = variables
         .filter_map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
             of_etcd.extend(etcd_flag_of_variable(&name).map(|_| name.clone()));
@@ -53,20 +69,29 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
                 return None;
             }
             let nearest = nearest(known(), rest)?;
-            Some(format!(
-                "{name} is not a known setting and is ignored; did you mean {PREFIX}{nearest}?"
-            ))
+            let message = format!("{name} is not a known setting; did you mean {PREFIX}{nearest}?");
+            let is_misspelled_setting = !value.is_empty()
+                && settings().any(|setting| setting == nearest)
+                && is_misspelling(nearest, rest);
+            Some(IgnoredVariable { message, is_misspelled_setting })
         })
         .collect();
-    warnings.sort_unstable();
+    ignored.sort_unstable();
     if !of_etcd.is_empty() {
         of_etcd.sort_unstable();
-        warnings.push(format!(
+        let message = format!(
             "holdfast ignores etcd's variables, here {}; `holdfast config from-etcd` translates them",
             of_etcd.join(", ")
-        ));
+        );
+        ignored.push(IgnoredVariable { message, is_misspelled_setting: false });
     }
-    warnings
+    ignored
+}
+
+/// Whether `given` adds a word to `known`, or differs from it in at most a quarter of its length.
+fn is_misspelling(known: &str, given: &str) -> bool {
+    given.strip_prefix(known).is_some_and(|added| added.starts_with('_'))
+        || 4 * distance(known, given) <= given.len()
 }
 
 /// The name in `known` that is most similar to `given`.
@@ -140,6 +165,21 @@ mod tests {
             let [warning] = warnings(&[(given, "x")]).try_into().unwrap();
             assert!(warning.starts_with(&format!("{given} is not a known setting")), "{warning}");
             assert!(warning.contains(&format!("did you mean {meant}?")), "{warning}");
+        }
+    }
+
+    #[test]
+    fn only_a_name_close_to_a_setting_is_misspelled() {
+        let is_misspelled = |name: &str, value: &str| {
+            let variable = (format!("{PREFIX}{name}").into(), value.into());
+            ignored_variables([variable].into_iter())[0].is_misspelled_setting
+        };
+        for name in ["DATA_KEYFILE", "DATA_DIR", "DATADIR", "PEER", "CLUSTERID", "CONFIG_FILE"] {
+            assert!(is_misspelled(name, "x"), "{name}");
+            assert!(!is_misspelled(name, ""), "{name}");
+        }
+        for name in ["ENDPOINT", "VERSION", "HOME", "IMAGE", "BIN", "OLD", "SEED", "PASSWORD"] {
+            assert!(!is_misspelled(name, "x"), "{name}");
         }
     }
 

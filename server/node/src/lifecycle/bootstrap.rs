@@ -10,7 +10,7 @@ use engine::bytes_reader::Malformed;
 use engine::disk::open::AnyDisk;
 use raft::{LogIndex, Membership, NodeId};
 use replica::ReplicaError;
-use replica::bootstrap::{BootstrapPolicy, LocalNode, MembershipGate};
+use replica::bootstrap::{BootstrapPolicy, LocalNode, MembershipGate, Storage};
 use replica::membership::{LocalMembership, Member};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -43,7 +43,12 @@ pub(super) fn new_gate(
     };
     let is_automatic = config.replace_wiped_after.is_some();
     let policy = BootstrapPolicy { is_automatic, cluster_id: config.cluster_id };
-    Ok(MembershipGate::new(local, record.as_ref()).with_policy(policy))
+    let storage = match meta.data_key {
+        Some(_) => Storage::Encrypted,
+        None if config.joins_unencrypted => Storage::PlaintextByChoice,
+        None => Storage::Plaintext,
+    };
+    Ok(MembershipGate::new(local, record.as_ref()).with_policy(policy).with_storage(storage))
 }
 
 /// Validates `--cluster-id` against the stored membership record, if the node has one.

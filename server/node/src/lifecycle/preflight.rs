@@ -18,7 +18,7 @@ use support::shell;
 use super::bootstrap::check_cluster_id;
 use super::error::NodeError;
 use super::listeners::{dry_run, look_up};
-use crate::config::{NodeConfig, existing_data, unknown_variables};
+use crate::config::{NodeConfig, existing_data, ignored_variables};
 use crate::encryption::{keyring_for, peek_meta};
 use crate::insecure_check::{self, Verdict};
 use crate::ports::{Ports, host_of, is_revocation_list, revoked_file};
@@ -34,7 +34,7 @@ const RESTORE_REVOKED: &str = "copy the file from another member, or start the n
 pub enum Severity {
     /// The node can start and works normally.
     Warning,
-    /// The node can run, but TLS handshakes fail.
+    /// The node can run, but TLS handshakes fail, or an intended setting has no effect.
     Error,
     /// The node cannot run.
     Fatal,
@@ -84,8 +84,10 @@ pub fn check(config: &NodeConfig) -> Report {
             issues.push(issue);
         }
     };
-    for warning in unknown_variables(std::env::vars_os()) {
-        add("settings", Severity::Warning, warning, "unset the variable or correct its name");
+    for ignored in ignored_variables(std::env::vars_os()) {
+        let severity =
+            if ignored.is_misspelled_setting { Severity::Error } else { Severity::Warning };
+        add("settings", severity, ignored.message, "unset the variable or correct its name");
     }
     if let Err(error) = log_output::filter() {
         add("settings", Severity::Fatal, error, "set it to error, warn, info or debug");

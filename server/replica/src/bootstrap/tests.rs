@@ -54,6 +54,23 @@ fn cluster() -> [MembershipGate; 3] {
 }
 
 #[test]
+fn plaintext_node_joins_an_encrypted_member_only_by_choice() {
+    let [plain, encrypted, _] = cluster();
+    let encrypted = encrypted.with_storage(Storage::Encrypted);
+    let new = |storage| joiner(member(4)).with_storage(storage);
+    let refusal = Refusal::Unencrypted { peer: NodeId(2), id: NodeId(4) };
+    assert!(refusal.is_fatal_for(NodeId(4)) && !refusal.is_fatal_for(NodeId(2)));
+    assert_eq!(hear(&mut new(Storage::Plaintext), &encrypted), Err(refusal));
+    assert_eq!(hear(&mut new(Storage::Plaintext), &plain), Ok(HelloOutcome::Later));
+    for storage in [Storage::PlaintextByChoice, Storage::Encrypted] {
+        assert_eq!(hear(&mut new(storage), &encrypted), Ok(HelloOutcome::Later));
+    }
+    // Existing and initial members keep their place.
+    assert_eq!(hear(&mut plain.clone(), &encrypted), Ok(HelloOutcome::Linked));
+    assert!(matches!(hear(&mut gate(3), &encrypted), Ok(HelloOutcome::Found(_))));
+}
+
+#[test]
 fn three_nodes_bootstrap_the_same_cluster() {
     let (mut a, mut b, mut c) = (gate(1), gate(2), gate(3));
     assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Later));

@@ -446,7 +446,8 @@ fn decode_hello(reader: &mut Reader<'_>) -> Result<Hello, Malformed> {
     }
     let joins = reader.bool(WHAT)?;
     let known = if reader.bool(WHAT)? { Some(decode_known(reader)?) } else { None };
-    Ok(Hello { from, to, advertise, address, joins, known })
+    // `is_encrypted` is in the frame header.
+    Ok(Hello { from, to, advertise, address, joins, is_encrypted: false, known })
 }
 
 fn decode_known(reader: &mut Reader<'_>) -> Result<ClusterView, Malformed> {

@@ -6,8 +6,8 @@
 //! - a CRC-32 of the rest of the header and the body (u32)
 //! - the frame kind (u8)
 //! - the protocol version that introduced the frame kind (u8)
-//! - the sender's oldest and newest version (two u8) in a hello, a [`Probe`] (six bytes) in a
-//!   keep-alive, otherwise zeros
+//! - the sender's oldest and newest version (two u8) and its flags (u8) in a hello, a [`Probe`]
+//!   (six bytes) in a keep-alive, otherwise zeros
 //! - zero padding
 //!
 //! Encoding never copies entry payloads: a frame is a list of shared buffers, sent with a vectored
@@ -46,6 +46,11 @@ pub const BODY_BYTES_MAX: usize = 20 << 20;
 pub const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) const HEADER_BYTES: usize = 16;
+/// The offset of a hello's flags among the header fields after the length and the checksum. A node
+/// ignores the flags that it does not know.
+const HELLO_FLAGS: usize = 4;
+/// The flag of a sender that encrypts its data directory.
+const ENCRYPTED: u8 = 1;
 /// The decoder copies a frame of up to this size out of the receive buffer. A small message
 /// therefore does not keep the whole buffer in memory.
 pub const COPIED_BYTES_MAX: usize = 128 << 10;
@@ -134,7 +139,11 @@ pub fn encode_into(message: &PeerMessage, scratch: &mut Vec<u8>, parts: &mut Par
     let first = parts.len();
     parts.push(Bytes::new());
     let kind = encode_body(message, scratch, parts);
-    parts[first] = finish_head(fields_of(kind as u8), scratch, &parts[first + 1..]);
+    let mut fields = fields_of(kind as u8);
+    if matches!(message, PeerMessage::Hello(hello) if hello.is_encrypted) {
+        fields[HELLO_FLAGS] = ENCRYPTED;
+    }
+    parts[first] = finish_head(fields, scratch, &parts[first + 1..]);
 }
 
 /// Encodes a message that rejects a peer because it has no protocol version in common with this
@@ -214,8 +223,13 @@ pub(crate) fn decode_with_probes(
 ) -> Result<Option<PeerMessage>, PeerFrameError> {
     while let Some((kind, mut frame)) = decode_frame(buf, bytes_max)? {
         if kind != FrameKind::KeepAlive as u8 {
+            let flags = frame[8 + HELLO_FLAGS];
             frame.advance(HEADER_BYTES);
-            return Ok(Some(decode_body(kind, &frame)?));
+            let mut message = decode_body(kind, &frame)?;
+            if let PeerMessage::Hello(hello) = &mut message {
+                hello.is_encrypted = flags & ENCRYPTED != 0;
+            }
+            return Ok(Some(message));
         }
         if frame.len() > HEADER_BYTES {
             return Err(Malformed { what: "keep-alive: trailing bytes" }.into());

@@ -78,6 +78,7 @@ fn samples() -> Vec<PeerMessage> {
         advertise: "a:1".to_owned(),
         address: "a:2".to_owned(),
         joins: true,
+        is_encrypted: false,
         known,
     };
     let command = payload.clone();
@@ -284,6 +285,17 @@ fn keep_alive_with_a_body_is_refused() {
 }
 
 /// Regression: node IDs start at 1, and a handshake message with ID 0 crashed the link's reader.
+#[test]
+fn hello_reports_encryption_in_a_header_byte_that_was_padding() {
+    let plain = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));
+    let Some(PeerMessage::Hello(hello)) = plain.clone() else { panic!("no sample is a hello") };
+    let message = PeerMessage::Hello(Hello { is_encrypted: true, ..hello });
+    let mut wire = joined(&message);
+    assert_eq!(wire[8..16], [1, 5, 5, PEER_VERSION, 1, 0, 0, 0]);
+    assert_eq!(wire[16..], joined(&plain.unwrap())[16..]);
+    assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(Some(message)));
+}
+
 #[test]
 fn hello_of_node_0_is_refused() {
     let hello = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));

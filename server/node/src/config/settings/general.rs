@@ -90,6 +90,13 @@ pub(super) const SETTINGS: &[Setting] = &[
         set: |draft, text| switch(text).map(|join| draft.config.join = join),
     },
     Setting {
+        flag: "join-unencrypted",
+        value_name: "",
+        help: "Join even if a member encrypts its data and this node has no --data-key-file, so \
+               that this node stores the same data in plaintext",
+        set: |draft, text| switch(text).map(|is_set| draft.config.joins_unencrypted = is_set),
+    },
+    Setting {
         flag: "tls-cert",
         value_name: "FILE",
         help: "This node's TLS certificate (PEM) for the client, peer and admin ports. `holdfast \
