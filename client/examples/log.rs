@@ -16,10 +16,10 @@ async fn main() -> holdfast_client::Result<()> {
     let client = Client::connect(&endpoints, ClientOptions::default())?;
     let orders = client.log("example/orders");
 
-    // The cluster counts the messages of a named producer, so a second run continues the first.
+    // The cluster remembers what a named producer has stored, so a second run continues the first.
     let producer = orders.producer(ProducerOptions::new().named("import")).await?;
-    for number in producer.resumed_count()..ORDERS {
-        producer.send(format!("order {number}")).await?;
+    for order in producer.resume((0..ORDERS).map(|number| format!("order {number}")))? {
+        producer.send(order).await?;
     }
     producer.close().await?;
 

@@ -315,6 +315,16 @@ fn failed_append_gives_the_last_position_only_if_that_differs() {
 }
 
 #[test]
+fn watch_from_a_future_revision_fails_like_a_read_from_a_future_position() {
+    run(async {
+        let cluster = one_node();
+        let (client, _) = new_log(&cluster).await;
+        let watch = client::Watch::after(KeyRange::prefix("a"), 1 << 40);
+        assert_eq!(code(client.watch(watch).await), ErrorCode::FutureRevision);
+    });
+}
+
+#[test]
 fn end_of_the_runtime_fails_receipts() {
     let cluster = one_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

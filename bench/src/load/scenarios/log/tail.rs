@@ -76,9 +76,7 @@ async fn measure(options: &TailOptions) -> Result<TailReport, Error> {
     let common = &options.common;
     let (writing, reading) = (common.connect().await?, common.connect().await?);
     let producer = common.logs(&writing, 1)[0].producer(ProducerOptions::new()).await?;
-    let mut reader = common.logs(&reading, 1)[0].reader(LogStart::End);
-    // The first read determines where the end is, so it must precede the first send.
-    reader.try_next().await?;
+    let mut reader = common.logs(&reading, 1)[0].open_reader(LogStart::End).await?;
 
     let total = options.warm_up + options.messages;
     let (meter, wake) = (Meter::start(Some(total)), [Arc::new(Notify::new())]);
