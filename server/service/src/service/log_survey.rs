@@ -1,6 +1,6 @@
 //! Surveys one node's logs for the metrics, which have room for a limited number of them.
 
-use protocol::LogStatus;
+use protocol::{CursorKind, LogStatus};
 use state::LogView;
 use tokio::task::yield_now;
 
@@ -58,21 +58,28 @@ impl Service {
             if count >= STEP_COUNT {
                 return Some(view.name().to_vec());
             }
-            let log = LogSummary::of(&view);
-            count += log.count();
-            survey.add(log, count_max);
+            count += survey.add(&view, count_max);
         }
         None
     }
 }
 
 impl LogSurvey {
-    fn add(&mut self, log: LogSummary, count_max: usize) {
+    /// Selects or omits a log. Returns the number of logs and consumers that it has read.
+    fn add(&mut self, view: &LogView<'_>, count_max: usize) -> usize {
+        let is_full = self.consumed_count + self.unconsumed.len() >= count_max;
+        if is_full && view.count_cursors(CursorKind::Consumer) == 0 {
+            // A cluster can have millions of such logs, so their status is not computed.
+            self.omitted_unconsumed += 1;
+            return 1;
+        }
+        let log = LogSummary::of(view);
+        let count = log.count();
         self.overtaken_consumers += log.overtaken_consumers;
         if log.status.consumers.is_empty() {
             self.unconsumed.push(log);
         } else if self.consumed_count < count_max {
-            self.consumed_count += log.count();
+            self.consumed_count += count;
             self.consumed.push(log);
         } else {
             self.omitted_consumed += 1;
@@ -80,13 +87,14 @@ impl LogSurvey {
         let room = count_max.saturating_sub(self.consumed_count);
         self.omitted_unconsumed += self.unconsumed.len().saturating_sub(room) as u64;
         self.unconsumed.truncate(room);
+        count
     }
 }
 
 impl LogSummary {
     fn of(view: &LogView<'_>) -> LogSummary {
         let status = view.status();
-        let overtaken = status.consumers.iter().filter(|it| view.has_overtaken(it.position));
+        let overtaken = status.consumers.iter().filter(|it| it.has_missed);
         LogSummary { overtaken_consumers: overtaken.count() as u64, status }
     }
 

@@ -56,5 +56,6 @@ fn logs_with_consumers_come_first_and_the_others_are_counted() {
         Some(999.0)
     );
     create("refunds", 1);
-    assert_eq!(totals(), [Some(1), Some(1), Some(9_991)]);
+    create("visits", 0);
+    assert_eq!(totals(), [Some(1), Some(2), Some(9_991)]);
 }
