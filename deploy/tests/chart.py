@@ -78,7 +78,7 @@ EVERYTHING: Object = {
 VALUE_SETS: dict[str, Object] = {
     "default": {},
     "everything": EVERYTHING,
-    "unknown setting": {"config": {"log": "debug", "of_a_newer_image": 1}},
+    "log filter": {"config": {"log": "debug"}},
     "cert-manager": {"tls": {"mode": "certManager"}, "auth": {"enabled": True}},
     "own issuer": {"tls": {"mode": "certManager", "certManager": {"issuerRef": {"kind": "ClusterIssuer", "name": "company"}}}},
     "own secrets": {"tls": {"mode": "secret", "existingSecret": "nodes", "existingClientSecrets": {"root": "root"}}},
@@ -106,6 +106,8 @@ REJECTED: list[tuple[Object, str]] = [
     ({"auth": {"enabled": True, "jwt": {"keysConfigMap": "jwks", "kubernetesKeys": {"enabled": True}}}}, "only one of"),
     ({"clusterId": "abc"}, "clusterId"),
     ({"config": {"peers": "1=a:1"}}, "config.peers"),
+    # Regression: an installation with a misspelled setting only printed a warning.
+    ({"config": {"histroy": "1h"}}, "config.histroy is not a setting"),
     ({"fullnameOverride": "r" * 41}, "at most 40"),
     ({"fullnameOverride": "1db"}, "must start with a letter"),
     ({"podLabels": {"app.kubernetes.io/name": "other"}}, "selects the pods"),

@@ -118,13 +118,6 @@ zookeeper: 2181
 {{- end -}}
 {{- end -}}
 
-{{/* The keys of `config` that this version's nodes would ignore, separated by spaces. */}}
-{{- define "holdfast.unknownSettings" -}}
-{{- $unknown := keys (.Values.config | default dict) | sortAlpha -}}
-{{- range .Files.Lines "files/settings.txt" }}{{ $unknown = without $unknown . }}{{ end -}}
-{{- join " " $unknown -}}
-{{- end -}}
-
 {{/*
 Not empty if the release has authentication. With `auto`, a new cluster with TLS gets it, and an existing one stays as it is.
 `lookup` finds nothing under `helm template`, so every cluster is new there.
@@ -202,11 +195,8 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- if has $key $managed -}}
 {{- fail (printf "config.%s is a setting that the chart derives from its own values; see the chart's README" $key) -}}
 {{- end -}}
-{{- end -}}
-{{- /* Earlier charts accepted any key, so only an upgrade that adds an unknown one fails. NOTES.txt warns of the others. */ -}}
-{{- range include "holdfast.unknownSettings" . | splitList " " | compact -}}
-{{- if and $statefulSet (not (toJson $statefulSet.spec | contains (printf "HOLDFAST_%s" (upper .) | quote))) -}}
-{{- fail (printf "config.%s is not a setting, so every pod would restart and ignore it; correct the name, or use extraEnv for a setting of a newer image" .) -}}
+{{- if not (has $key ($.Files.Lines "files/settings.txt")) -}}
+{{- fail (printf "config.%s is not a setting; correct the name, or use extraEnv for a setting of a newer image" $key) -}}
 {{- end -}}
 {{- end -}}
 {{- if and (or .Values.backup.enabled .Values.restore.enabled) (not .Values.backup.url) -}}
