@@ -161,6 +161,24 @@ groups:
           summary: "{{ $labels.instance }} refuses writes"
           description: "`holdfast status` names the cause and its remedy, and holdfast_condition has the cause as a label: a lack of disk space, inodes, file descriptors or memory, missing data files, or an etcd alarm. An alarm stops only the etcd API, until you run `etcdctl alarm disarm`."
 
+      - alert: HoldfastClockSkew
+        expr: holdfast_condition{condition="clock_skew"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is more than 10 s from that of a majority"
+          description: "The cluster time ignores this clock. Synchronize it with NTP before a second clock fails; see `Clocks` in docs/operations/sizing.md."
+
+      - alert: HoldfastClusterTimeSkew
+        expr: holdfast_condition{condition=~"cluster_time_ahead|cluster_time_behind"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster time on {{ $labels.instance }} is more than 10 s from the clocks of the voters"
+          description: "`holdfast status` names the remedy. Correct a wrong clock before you restart a single node; see `Clocks` in docs/operations/sizing.md."
+
       - alert: HoldfastHistoryCutShort
         expr: increase(holdfast_history_cuts_total[15m]) > 0
         labels:

@@ -325,6 +325,32 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
 
+  - name: one clock is wrong for five minutes
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_condition{job="holdfast",instance="a",condition="clock_skew"}', values: 0 1x7}
+      - {series: 'holdfast_condition{job="holdfast",instance="b",condition="recovering"}', values: 1x8}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastClockSkew",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastClockSkew",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="holdfast",instance="a",condition="clock_skew",severity="warning"}', value: 1}]
+
+  - name: the cluster time is ahead for five minutes
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_condition{job="holdfast",instance="a",condition="cluster_time_ahead"}', values: 0 1x7}
+      - {series: 'holdfast_condition{job="holdfast",instance="b",condition="recovering"}', values: 1x8}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastClusterTimeSkew",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastClusterTimeSkew",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="holdfast",instance="a",condition="cluster_time_ahead",severity="warning"}', value: 1}]
+
   # Each condition that refuses writes sets this metric; the tests of `status` check that on real nodes.
   - name: writes are refused for a minute
     interval: 1m

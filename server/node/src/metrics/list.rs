@@ -293,7 +293,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_condition",
         kind: Kind::Gauge,
         labels: &["condition"],
-        help: "1 for each condition under which this node refuses writes or cannot vote, otherwise 0. `holdfast status` shows the remedy",
+        help: "1 for each condition under which this node refuses writes, cannot vote or has a wrong time, otherwise 0. `holdfast status` shows the remedy",
         read: |snapshot| {
             let Some(report) = &snapshot.report else { return Vec::new() };
             samples(Condition::ALL, |it| {
