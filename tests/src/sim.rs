@@ -25,7 +25,7 @@
 //! - [`old_terms`], [`elections`]: messages from earlier terms, and the check of election quorums;
 //! - [`import`]: the workload and the checker of the `import` profile;
 //! - [`znodes`], [`znode_checker`]: the workload and the checker of the ZooKeeper API;
-//! - [`cluster_time`]: checks that TTLs, tokens and lock delays do not expire early;
+//! - [`cluster_time`]: checks that no minority of [wall clocks](wall_clock) expires anything early;
 //! - [`network`], [`nemesis`], [`corruption`], [`profile`]: faults and their rates;
 //! - [`script`]: fuzzer input in place of a seed, for the fuzz target `cluster`;
 //! - [`fault_budget`]: limits disk corruption to what the cluster can survive;
@@ -88,6 +88,7 @@ pub mod sites;
 pub mod trace;
 pub mod ttl_checker;
 pub mod values;
+pub mod wall_clock;
 pub mod watch_checker;
 pub mod world;
 pub mod znode_checker;

@@ -108,6 +108,14 @@ fn early_expiry_and_revoked_credentials_are_caught() {
     }
 }
 
+/// Regression: the simulator allowed an entry to carry the wall clock of its leader.
+#[test]
+fn leader_that_trusts_its_own_clock_is_caught() {
+    let catch = tests::sim::catches::of("LeaderClockTrusted").expect("the mutant is listed");
+    let found = failure(catch.profile, (1, catch.seeds), Some(catch.mutant)).unwrap_or_default();
+    assert!(found.contains("ahead of the clocks of a majority"), "{found}");
+}
+
 /// Regression: no lock holder in the simulator lost its credential during its session.
 #[test]
 fn renewal_that_is_acknowledged_but_not_granted_is_caught() {

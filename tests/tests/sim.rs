@@ -173,6 +173,13 @@ fn every_limit_is_reached_and_falls_only_on_the_greedy_clients() {
 }
 
 #[test]
+fn wrong_clocks_of_a_minority_expire_nothing_early() {
+    let summary = run_seeds(Profile::Clocks, 3);
+    assert!(summary.number("wall-jump") > 0 && summary.number("lease operations") > 0, "{summary}");
+    assert!(summary.requests("log-retain", "applied") > 0, "{summary}");
+}
+
+#[test]
 fn pipeline_of_logs_delivers_each_message_once_and_in_order_or_reports_it_missed() {
     let summary = run_seeds(Profile::Logs, 4);
     for (kind, outcome) in [

@@ -123,6 +123,8 @@ mutants! {
     KeptAliveByFollower,
     /// A new leader adds the uptime of its process to the cluster time.
     UptimeAddedToTime,
+    /// The cluster time follows the leader's wall clock, whatever the other clocks show (P61).
+    LeaderClockTrusted,
     /// A command is applied although its token or password has been revoked.
     CredentialNotChecked,
     /// A lagging node denies a request based on its own, outdated permissions.

@@ -355,7 +355,7 @@ mod tests {
 
     /// Deletes 50 keys while another key expires at 5 ms. Then runs a reclaim step at each of the
     /// `times`, and returns the number of purged keys.
-    fn purged_keys(times: &[u64], wall_ms: u64, is_urgent: bool) -> u64 {
+    fn purged_keys(times: &[u64], time_ms: u64, is_urgent: bool) -> u64 {
         let (mut node, budget) = (Fixture::leader(), ApplyBudget::new(PURGE_BUDGET_DIVISOR));
         node.apply(&encode_raise(0, SUPPORTED_LEVEL));
         let mut puts: Vec<_> = (0..50).map(|at| Operation::put(format!("z{at}"), "")).collect();
@@ -366,9 +366,9 @@ mod tests {
         let source = EntrySource { payload: &payload, place, loaded: &loaded };
         let applied = node.state.write().apply_step(3, &source, &mut budget.clone(), &mut vec![]);
         assert_eq!(applied.unwrap(), Progress::Whole);
-        let (mut compactor, mut clock) = (Compactor::new(None), TurnClock::new(Micros(1), 0));
+        let (mut compactor, mut clock) = (Compactor::new(None), TurnClock::new(Micros(1), time_ms));
         for &now in times {
-            clock.begin_turn(Micros(now), wall_ms);
+            clock.begin_turn(Micros(now), time_ms);
             compactor.reclaim(&node.state, &budget, &clock, || is_urgent, |_| None);
         }
         50 - node.state.read().unpurged()

@@ -188,6 +188,8 @@ pub enum PeerMessage {
     /// Reports the sender's conditions and broken links when they change. Sent only to nodes that
     /// support `HEALTH_LEVEL`.
     Health(Health),
+    /// Reports the sender's clocks, on a new link and every second. Since version 8.
+    Clock(ClockReport),
     /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
     /// sent only to nodes that support feature level `HISTORY_LEVEL`.
     Relay {
@@ -204,6 +206,15 @@ pub enum PeerMessage {
         /// The response.
         relayed: ForwardReply,
     },
+}
+
+/// The clocks of a node, in Unix milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockReport {
+    /// The node's wall clock.
+    pub wall_ms: u64,
+    /// The cluster time as the node knows it; 0 if it knows none.
+    pub cluster_ms: u64,
 }
 
 /// The handshake message: the sender's identity and its view of the cluster.

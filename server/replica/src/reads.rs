@@ -139,12 +139,13 @@ impl Reads {
     }
 
     /// Replies to every read that is ready or has failed. A read is ready once its read index has
-    /// been applied.
+    /// been applied. `now_ms` is the cluster time.
     pub(crate) fn serve(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         applied: LogIndex,
         deadlines: &mut Deadlines,
+        now_ms: u64,
     ) {
         if self.indexed.is_empty() && self.failed.is_empty() {
             return;
@@ -159,7 +160,7 @@ impl Reads {
                     deadlines.renew(cx, renewal)
                 }
                 Reader::Lease(_, request) | Reader::ForwardedLease(_, request) => {
-                    deadlines.lease_timer(cx, request)
+                    deadlines.lease_timer(cx, request, now_ms)
                 }
             };
             reply(cx, reader, answer);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::ErrorCode;
-use raft::{LogId, LogIndex, Micros, RoleKind};
+use raft::{LogIndex, Micros, RoleKind};
 use state::mutant::{self, Mutant};
 use state::{Command, LeaseOutcome, Outcome, State};
 
@@ -118,23 +118,13 @@ impl Deadlines {
         }
     }
 
-    /// Starts the timers of all leases if `entry` is the first one of this node's leadership. Only
-    /// then does `state` show what the earlier leaders have done. `now_ms` is the cluster time.
-    pub(crate) fn observe_entry(
-        &mut self,
-        cx: &Context<'_, impl Disk, impl Outbox>,
-        state: &State,
-        entry: LogId,
-        now_ms: u64,
-    ) {
-        if !self.leases.is_started()
-            && entry.term == cx.raft.term()
-            && cx.raft.is_leader_ready()
-            && !mutant::is(Mutant::DeadlinesForgotten)
-        {
-            let leaderless_ms = self.available_at.map(|at| cx.now.since(at) / 1_000);
-            self.leases.begin(state, now_ms, leaderless_ms, self.clock_at(cx.now));
-            self.available_at = Some(cx.now);
+    /// Starts the timers of all leases, once this leader has applied its first entry. `now_ms` is
+    /// the cluster time.
+    pub(crate) fn begin_leases(&mut self, now: Micros, state: &State, now_ms: u64) {
+        if !mutant::is(Mutant::DeadlinesForgotten) {
+            let leaderless_ms = self.available_at.map(|at| now.since(at) / 1_000);
+            self.leases.begin(state, now_ms, leaderless_ms, self.clock_at(now));
+            self.available_at = Some(now);
         }
     }
 
@@ -356,16 +346,18 @@ impl Deadlines {
     }
 
     /// Reads or renews the timer of a lease, after a heartbeat round has confirmed leadership. Like
-    /// [`Deadlines::renew`], fails if this node has stepped down since then.
+    /// [`Deadlines::renew`], fails if this node has stepped down since then. `now_ms` is the
+    /// cluster time.
     pub(crate) fn lease_timer(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
         request: LeaseTimerRequest,
+        now_ms: u64,
     ) -> Answer {
         if !cx.raft.is_leader_ready() {
             return Answer::Error(cx.not_leader());
         }
-        let timer = self.leases.serve(&cx.state.read(), request, self.clock_at(cx.now));
+        let timer = self.leases.serve(&cx.state.read(), request, now_ms, self.clock_at(cx.now));
         self.lease_counters.renewed += u64::from(request.renew && timer.is_some());
         Answer::LeaseTimer(timer)
     }

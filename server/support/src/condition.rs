@@ -1,4 +1,6 @@
-//! The conditions under which a node refuses writes or cannot vote, each with its cause and remedy.
+//! The conditions under which a node refuses writes, cannot vote or has a wrong time, each with its
+//! cause and remedy.
+//!
 //! Errors, log lines, metrics and the [cluster report](crate::cluster_report) all use these texts.
 
 /// A condition of one node. The discriminants are bit positions in [`Conditions`], which peers and
@@ -27,6 +29,12 @@ pub enum Condition {
     QuotaExceeded = 9,
     /// This node may have lost acknowledged data, and does not vote until it has caught up.
     Recovering = 10,
+    /// This node's wall clock is far from those of a majority of the voters.
+    ClockSkew = 11,
+    /// This node leads, and the cluster time is far ahead of the clocks of a majority.
+    ClusterTimeAhead = 12,
+    /// This node is the only voter, and has not followed a jump of its clock.
+    ClusterTimeBehind = 13,
 }
 
 /// The name, the cause and the remedy of a condition.
@@ -42,7 +50,7 @@ pub struct Description {
 
 impl Condition {
     /// All conditions, indexed by discriminant.
-    pub const ALL: [Condition; 11] = [
+    pub const ALL: [Condition; 14] = [
         Condition::GrowthRefused,
         Condition::OutOfSpace,
         Condition::OutOfInodes,
@@ -54,6 +62,9 @@ impl Condition {
         Condition::CorruptAlarm,
         Condition::QuotaExceeded,
         Condition::Recovering,
+        Condition::ClockSkew,
+        Condition::ClusterTimeAhead,
+        Condition::ClusterTimeBehind,
     ];
 
     /// Describes the condition to an operator.
@@ -119,14 +130,37 @@ impl Condition {
                 "the data is still being recovered from the leader, so the node cannot vote",
                 "keep the other voters running until it has caught up",
             ),
+            Condition::ClockSkew => (
+                "clock_skew",
+                "the clock does not agree with a majority of the voters to within 10 s",
+                "synchronize the clocks with NTP",
+            ),
+            Condition::ClusterTimeAhead => (
+                "cluster_time_ahead",
+                "the cluster time is more than 10 s ahead of the voters' clocks, so new timestamps \
+                 are too",
+                "correct the clocks if they are behind; the cluster time never goes back, and TTLs \
+                 keep their length",
+            ),
+            Condition::ClusterTimeBehind => (
+                "cluster_time_behind",
+                "the cluster time is more than 10 s behind the only voter's clock, because it \
+                 follows no jump of that clock",
+                "if the clock is wrong, correct it before the node restarts; if it is right, \
+                 restart the node, which expires everything that is due by that clock",
+            ),
         };
         Description { name, cause, remedy }
     }
 
     /// Whether the condition concerns the cluster, whichever node reports it.
     pub fn is_cluster_wide(self) -> bool {
-        use Condition::{CorruptAlarm, GrowthRefused, NoSpaceAlarm, QuotaExceeded};
+        use Condition::{
+            ClusterTimeAhead, ClusterTimeBehind, CorruptAlarm, GrowthRefused, NoSpaceAlarm,
+            QuotaExceeded,
+        };
         matches!(self, GrowthRefused | NoSpaceAlarm | CorruptAlarm | QuotaExceeded)
+            || matches!(self, ClusterTimeAhead | ClusterTimeBehind)
     }
 
     /// Whether the condition is part of the replicated state, so that only the newest state counts.
@@ -138,7 +172,18 @@ impl Condition {
     /// the former causes rejections only on the leader, and the latter only for the keys that they
     /// cover.
     pub fn refuses_writes(self) -> bool {
-        !matches!(self, Condition::OutOfMemory | Condition::QuotaExceeded | Condition::Recovering)
+        use Condition::{
+            ClockSkew, ClusterTimeAhead, ClusterTimeBehind, OutOfMemory, QuotaExceeded, Recovering,
+        };
+        !matches!(
+            self,
+            OutOfMemory
+                | QuotaExceeded
+                | Recovering
+                | ClockSkew
+                | ClusterTimeAhead
+                | ClusterTimeBehind
+        )
     }
 }
 
@@ -178,11 +223,12 @@ mod tests {
     #[test]
     fn conditions_keep_their_bits_and_names() {
         let names = "growth_refused out_of_space out_of_inodes out_of_descriptors shared_blocks \
-            out_of_memory files_missing nospace_alarm corrupt_alarm quota_exceeded recovering";
+            out_of_memory files_missing nospace_alarm corrupt_alarm quota_exceeded recovering \
+            clock_skew cluster_time_ahead cluster_time_behind";
         assert!(names.split(' ').eq(Condition::ALL.map(|it| it.describe().name)));
-        assert!(Condition::ALL.map(|it| it as u8).into_iter().eq(0..11));
+        assert!(Condition::ALL.map(|it| it as u8).into_iter().eq(0..14));
         let set = Conditions::from_iter([Condition::OutOfSpace, Condition::Recovering]);
         assert_eq!(set, Conditions(0b100_0000_0010));
-        assert!(set.refuse_writes() && !Conditions(1 << 10 | 1 << 63).refuse_writes());
+        assert!(set.refuse_writes() && !Conditions(0b1111 << 10 | 1 << 63).refuse_writes());
     }
 }

@@ -5,6 +5,7 @@ use kit::wait;
 use serde_json::{Value, json};
 use support::condition::Condition;
 
+use crate::recovery::command::FakeTime;
 use crate::support::http::{get, post};
 use crate::support::{Cluster, Node, Process, assert_contains, layout, words};
 
@@ -103,4 +104,35 @@ fn etcd_alarms_are_shown_until_disarmed_and_leave_the_node_ready() {
     check_and_disarm(Condition::NoSpaceAlarm, "NOSPACE");
     alarm("ACTIVATE", "CORRUPT");
     check_and_disarm(Condition::CorruptAlarm, "CORRUPT");
+}
+
+/// Regression: a node whose clock was 30 days ahead led for a moment. All nodes then discarded
+/// messages and keys, the cluster time stayed ahead, and `status` had no warning.
+#[test]
+fn leader_with_a_wrong_clock_is_named_and_expires_nothing() {
+    let Some(fake_time) = FakeTime::find() else { return };
+    let mut cluster = Cluster::start(layout(3));
+    let append = |cluster: &Cluster, message| {
+        cluster.run(1, &["log", "append", "orders", message]).expect(0, &[]);
+    };
+    append(&cluster, "before");
+    cluster.run(1, &words("log retain orders --age 7d")).expect(0, &[]);
+    cluster.run(1, &words("put voucher x --ttl 7d")).expect(0, &[]);
+    cluster.kill(1);
+    let mut serve = cluster.serve(1, &[]);
+    fake_time.apply(&mut serve, "+30d");
+    cluster.spawn(1, &mut serve);
+    wait::until("node 1 leads", || cluster.elect_first());
+    append(&cluster, "after");
+    // The expiry of this key shows that the leader has looked for what is due.
+    cluster.run(1, &words("put marker x --ttl 1s")).expect(0, &[]);
+    wait::until("the marker expires", || cluster.run(1, &words("get marker")).code != Some(0));
+    cluster.run(2, &words("get voucher")).expect(0, &[]);
+    assert_contains(cluster.run(2, &words("log read orders")).text(), &["before", "after"]);
+    wait::until("the clock is reported", || cluster.shows(1, Condition::ClockSkew));
+    let status = cluster.run(1, &["status"]);
+    assert_contains(status.text(), &["on node 1, the clock"]);
+    assert!(!status.text().contains("cluster time"), "{status:?}");
+    let doctor = cluster.run(1, &["doctor", "--data", ".", "--endpoints", &cluster.endpoint(1)]);
+    assert_contains(doctor.text(), &["ahead of the local clock"]);
 }

@@ -3,7 +3,7 @@
 use crate::support::{Node, holdfast, run};
 
 mod chains;
-mod command;
+pub(crate) mod command;
 
 /// The offsets of the revision, the time and the checksum in a backup's header.
 const REVISION_AT: usize = 28;

@@ -42,8 +42,8 @@ struct Args {
     /// and crashes across three sites, with bounded stale reads), quota (chaos with writers at
     /// their quotas), overload (chaos on small nodes, with greedy and slow clients), capacity
     /// (ten cycles that fill and drain the disks or the memory), logins (access, with lock
-    /// holders whose passwords change), or logs (chaos, with a pipeline of producer, consumer and
-    /// second log).
+    /// holders whose passwords change), logs (chaos, with a pipeline of producer, consumer and
+    /// second log), or clocks (logs, with wrong and jumping clocks on a minority).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.

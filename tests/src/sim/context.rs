@@ -123,7 +123,7 @@ pub struct Context {
     pub kv_checker: KvChecker,
     /// Checks the reads of the import workload.
     pub import_checker: ImportChecker,
-    /// Checks that the timestamps of log entries never run ahead of the clocks.
+    /// Checks that the timestamps of log entries never run ahead of the clocks of a majority.
     pub cluster_time: ClusterTime,
     /// Checks watch events against the applied changes.
     pub watch_checker: WatchChecker,
@@ -231,6 +231,7 @@ impl Context {
             | PeerMessage::StateHash { .. }
             | PeerMessage::Readiness { .. }
             | PeerMessage::Health(_)
+            | PeerMessage::Clock(_)
             | PeerMessage::Relay { .. }
             | PeerMessage::Relayed { .. } => {}
         }

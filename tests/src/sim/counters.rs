@@ -133,6 +133,7 @@ impl Counters {
             | PeerMessage::StateHash { .. }
             | PeerMessage::Readiness { .. }
             | PeerMessage::Health(_)
+            | PeerMessage::Clock(_)
             | PeerMessage::Relayed { .. } => {}
         }
     }

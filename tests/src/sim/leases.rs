@@ -6,7 +6,8 @@
 //! keep-alive guarantees that the lease lives for its TTL:
 //!
 //! - A short lease is checked against real time, like a session.
-//! - A long lease is checked against cluster time: its stored deadline must cover the TTL.
+//! - A long lease is checked against cluster time: its stored deadline must cover the TTL, and
+//!   every remaining time that was reported.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +96,14 @@ impl LeaseChecker {
             (LeaseOp::KeepAlive { id } | LeaseOp::TimeToLive { id, .. }, LeaseResult::NotFound) => {
                 !must_exist(&id)
             }
-            (LeaseOp::TimeToLive { .. }, LeaseResult::TimeToLive { ttl_s, remaining_ms, .. }) => {
+            (
+                LeaseOp::TimeToLive { id, .. },
+                LeaseResult::TimeToLive { ttl_s, remaining_ms, .. },
+            ) => {
+                if *ttl_s > SHORT_LEASE_TTL_S_MAX && *remaining_ms > 0 {
+                    let until = Until::ClusterMs(submitted.cluster_ms + remaining_ms);
+                    self.guarantee(id, until, committed, now_us);
+                }
                 *remaining_ms <= ttl_s * 1_000
             }
             (LeaseOp::List, LeaseResult::List(leases)) => {

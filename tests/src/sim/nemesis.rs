@@ -16,6 +16,7 @@ use super::profile::{Cut, Down, Fault, FaultAction, Machine, Plan};
 use super::random::Random;
 use super::script::Script;
 use super::trace::digest;
+use super::wall_clock;
 
 /// Duration of a fault that should leave a node far behind the leader's log, in microseconds.
 const LONG_US: RangeInclusive<u64> = 2_500_000..=9_000_000;
@@ -61,7 +62,10 @@ impl Nemesis {
     /// Injects one fault. Returns the actions that the caller must carry out.
     pub fn inject(&mut self, nodes: &mut [Node], ctx: &mut Context) -> Vec<FaultAction> {
         let fault = self.random.weighted(&self.plan.faults);
-        let at = self.target(nodes);
+        let mut at = self.target(nodes);
+        if fault == Fault::Machine(Machine::WallJump) {
+            at %= self.plan.wrong_clocks.unwrap_or(nodes.len());
+        }
         if let Fault::Corruption(corruption) = fault {
             return self.corrupter.inject(corruption, at, nodes, ctx).into_iter().collect();
         }
@@ -137,11 +141,7 @@ impl Nemesis {
                 let for_us = self.random.within(&LONG_US);
                 ctx.schedule.after(for_us, Event::SpaceFreed { node: id });
             }
-            Machine::WallJump => {
-                let by_ms =
-                    i64::try_from(self.random.below(7_200_000)).expect("the number is small");
-                node.jump_wall(by_ms - 3_600_000);
-            }
+            Machine::WallJump => node.set_wall_error(wall_clock::error_ms(&mut self.random)),
             Machine::Freeze => node.freeze(self.fault_us(), ctx),
         }
     }

@@ -55,6 +55,7 @@ use super::quotas::QuotaClient;
 use super::random::Random;
 use super::replay::Replayer;
 use super::sites::StaleReader;
+use super::wall_clock;
 use super::znodes::ZnodeClient;
 
 mod catch_up;
@@ -299,7 +300,8 @@ pub struct Node {
     /// The number of process starts on this node, which identifies the current process.
     start: u64,
     random: Random,
-    wall_ms: u64,
+    /// How far the wall clock is ahead of the right time.
+    wall_error_ms: i64,
     is_paused: bool,
     plan: Plan,
     /// The disk's count of injected errors when the current process started.
@@ -354,7 +356,7 @@ impl Node {
             keyring: disk_seed.is_multiple_of(4).then(|| TestKeyring::of(&[1])),
             process: None,
             start: 0,
-            wall_ms: 1_700_000_000_000 + random.below(1_000_000),
+            wall_error_ms: wall_clock::initial_error_ms(at, plan, &mut random),
             random,
             is_paused: false,
             plan: plan.clone(),
@@ -469,9 +471,9 @@ impl Node {
         self.process.as_ref().map(|process| process.links.gate().me())
     }
 
-    /// Moves the node's wall clock by `by_ms`.
-    pub fn jump_wall(&mut self, by_ms: i64) {
-        self.wall_ms = self.wall_ms.saturating_add_signed(by_ms);
+    /// Sets the node's wall clock to `error_ms` after the right time.
+    pub fn set_wall_error(&mut self, error_ms: i64) {
+        self.wall_error_ms = error_ms;
     }
 
     /// Describes the unanswered requests of the overload workload, if it runs.
@@ -891,7 +893,7 @@ impl Node {
         process.read_stale(self.id, ctx);
         let Phase::Serving { replica, serving } = &mut process.phase else { return Ok(()) };
         self.disk.advance(now_us);
-        let wall_ms = self.wall_ms + now_us / 1_000;
+        let wall_ms = wall_clock::reading_ms(self.wall_error_ms, now_us);
         let inputs = process.inbox.len();
         if inputs > INPUTS_MAX {
             ctx.oracle.fail(|| format!("{inputs} inputs wait for node {}", self.id));
@@ -901,15 +903,13 @@ impl Node {
         // schedule no wake-up, because the next Raft tick is soon enough.
         let due = process.late.extract_if(.., |(until_us, _)| *until_us <= now_us);
         process.inbox.extend(due.map(|(_, input)| input));
-        let (led, last) = (replica.raft().role() == RoleKind::Leader, replica.raft().last_index());
+        ctx.cluster_time.read((self.id, self.start), wall_ms, now_us);
+        ctx.cluster_time.observe(replica.raft());
         let (now, taken) = (process.clock.now(now_us), Kinds::of(&process.inbox));
         let turned = replica.turn(now, wall_ms, &mut process.inbox);
         ctx.counters.turns_with_hold +=
             u64::from(process.controls.after_turn(now, taken, replica, serving));
-        if led || replica.raft().role() == RoleKind::Leader {
-            let appended = last.0 + 1..=replica.raft().last_index().0;
-            ctx.cluster_time.proposed(appended, wall_ms, now_us);
-        }
+        ctx.cluster_time.observe(replica.raft());
         if process.fuse.is_blown() {
             return Err(Exit::Power);
         }
@@ -1138,9 +1138,7 @@ fn is_within_large_delete(state: &State) -> bool {
 ///
 /// Requires: no bit flip was injected into the node's memory.
 fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
-    // A partly applied entry has already set the state's timestamp, so count that entry as applied.
-    let index = state.applied_index() + u64::from(state.is_within_entry());
-    ctx.cluster_time.applied(index, state.time_ms(), ctx.now_us())?;
+    ctx.cluster_time.check(state.time_ms(), ctx.now_us())?;
     ctx.lease_checker.check(state, ctx.now_us())?;
     ctx.znode_checker.record(state)?;
     ctx.watch_checker.record(state)

@@ -85,11 +85,14 @@ pub enum Profile {
     Logins,
     /// The faults of `Chaos`, with a [pipeline](super::logs) of logs whose clients crash too.
     Logs,
+    /// Like `Logs`, with leases, and with a minority of nodes whose wall clocks are wrong by up to
+    /// 30 days and jump often. The clock of a single node only jumps.
+    Clocks,
 }
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 23] = [
+    pub const ALL: [(&'static str, Profile); 24] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -113,6 +116,7 @@ impl Profile {
         ("capacity", Profile::Capacity),
         ("logins", Profile::Logins),
         ("logs", Profile::Logs),
+        ("clocks", Profile::Clocks),
     ];
 
     /// Looks up a profile by name.
@@ -145,6 +149,7 @@ impl Profile {
             | Profile::Access
             | Profile::Logins
             | Profile::Logs
+            | Profile::Clocks
             | Profile::Import
             | Profile::Quota
             | Profile::Overload
@@ -388,6 +393,8 @@ pub struct Plan {
     pub has_overload: bool,
     /// Whether further clients run the [pipeline of logs](super::logs).
     pub has_logs: bool,
+    /// If set, only the first so many nodes have wrong wall clocks. Otherwise any node may.
+    pub wrong_clocks: Option<usize>,
     /// The bound on the staleness of reads, in microseconds, if the run has one.
     pub stale_reads_us_max: Option<u64>,
 }
@@ -406,6 +413,9 @@ impl Plan {
         }
         if profile == Profile::Logs {
             return Plan::new(Profile::Chaos, seed).with_logs();
+        }
+        if profile == Profile::Clocks {
+            return Plan::new(Profile::Logs, seed).with_wrong_clocks();
         }
         if profile == Profile::Quota {
             return Plan { has_quotas: true, ..Plan::new(Profile::Chaos, seed) };
@@ -484,6 +494,7 @@ impl Plan {
             has_quotas: false,
             has_overload: false,
             has_logs: false,
+            wrong_clocks: None,
             stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
             has_replay_workload: seed % 7 >= 5,
@@ -538,6 +549,23 @@ impl Plan {
     fn with_logs(self) -> Plan {
         let (duration_us, requests) = (self.duration_us / 3, self.requests / 3);
         Plan { has_logs: true, duration_us, requests, ..self }
+    }
+
+    /// Gives a minority wrong clocks. Transfers let those nodes lead even if no fault deposes a
+    /// leader.
+    fn with_wrong_clocks(mut self) -> Plan {
+        let others: u32 = self.faults.iter().map(|(_, weight)| *weight).sum();
+        self.faults.push((Fault::Machine(Machine::WallJump), others / 2));
+        if self.ops.iter().all(|(kind, _)| *kind != OpKind::Transfer) {
+            self.ops.push((OpKind::Transfer, 1));
+        }
+        Plan {
+            wrong_clocks: Some((self.nodes / 2).max(1)),
+            lease_pause_us_max: Some(400_000),
+            has_local_watch_workload: false,
+            has_znode_workload: false,
+            ..self
+        }
     }
 
     /// Adds automatic membership changes. No client is pinned to one node, which might be wiped.
@@ -767,6 +795,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Access
         | Profile::Logins
         | Profile::Logs
+        | Profile::Clocks
         | Profile::Import
         | Profile::Heal
         | Profile::Terms

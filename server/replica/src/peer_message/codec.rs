@@ -10,7 +10,7 @@ use raft::{
 
 use super::fields::{log_id, put_log_id, put_string, put_u64};
 use super::forward::{Forward, ForwardReply};
-use super::{Hello, PeerMessage};
+use super::{ClockReport, Hello, PeerMessage};
 use crate::log_store::{kind_code, kind_of};
 use crate::membership::{ADDRESS_BYTES_MAX, ClusterView, InitialMembership, Member, MemberTable};
 
@@ -58,6 +58,7 @@ pub(super) enum FrameKind {
     FeedPull = 50,
     FeedRun = 51,
     Health = 52,
+    Clock = 53,
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm per message")]
@@ -188,6 +189,11 @@ pub(super) fn encode_body(
         PeerMessage::Health(health) => {
             health.encode_into(body);
             FrameKind::Health
+        }
+        PeerMessage::Clock(report) => {
+            put_u64(body, report.wall_ms);
+            put_u64(body, report.cluster_ms);
+            FrameKind::Clock
         }
         PeerMessage::Relay { id, relay } => {
             put_u64(body, *id);
@@ -416,6 +422,10 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     }
     if is(FrameKind::Health) {
         return super::Health::decode(reader).map(PeerMessage::Health);
+    }
+    if is(FrameKind::Clock) {
+        let (wall_ms, cluster_ms) = (reader.u64(WHAT)?, reader.u64(WHAT)?);
+        return Ok(PeerMessage::Clock(ClockReport { wall_ms, cluster_ms }));
     }
     if is(FrameKind::Relayed) {
         let id = reader.u64(WHAT)?;

@@ -18,8 +18,8 @@
 //!
 //! A link starts with a hello in each direction, which lists the [`Versions`] that its sender
 //! supports. The layouts of hello and refusal never change, so that any two releases can report why
-//! they are incompatible. Versions 6 and 7 add frame kinds. A node sends those only to peers that
-//! have announced feature level 7 and 9 respectively, all of which support that version.
+//! they are incompatible. Versions 6, 7 and 8 add frame kinds. A node sends those only to peers that
+//! have announced feature level 7, 9 and 13 respectively, all of which support that version.
 
 use std::fmt;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 7 };
+    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 8 };
 
     /// Returns the newest protocol version that is in both ranges, or `None` if they do not
     /// overlap. Two peers use this version on their link.
@@ -186,7 +186,8 @@ fn fields_of(kind: u8) -> [u8; 8] {
 
 /// Returns the protocol version to write in the header of a frame of this `kind`.
 fn version_of(kind: u8) -> u8 {
-    let added = [FrameKind::SnapshotAck, FrameKind::FeedPull].map(|first| kind >= first as u8);
+    let added = [FrameKind::SnapshotAck, FrameKind::FeedPull, FrameKind::Clock]
+        .map(|first| kind >= first as u8);
     GREETING_VERSION + added.into_iter().map(u8::from).sum::<u8>()
 }
 

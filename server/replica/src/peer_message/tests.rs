@@ -116,8 +116,8 @@ fn samples() -> Vec<PeerMessage> {
         .collect()
 }
 
-/// Returns the messages that version 6 has added, each with its kind, version and body in hex.
-fn later_samples() -> [(PeerMessage, &'static str); 8] {
+/// Returns the messages that versions 6 to 8 have added, each with its kind, version and body in hex.
+fn later_samples() -> [(PeerMessage, &'static str); 9] {
     [
         (
             PeerMessage::SnapshotAck { send: SendId(6), offset: 4096, reuse_upto: 9 },
@@ -147,6 +147,10 @@ fn later_samples() -> [(PeerMessage, &'static str); 8] {
                 ..Default::default()
             }),
             "3407 000000000000000001000000000000000300000000000000",
+        ),
+        (
+            PeerMessage::Clock(super::ClockReport { wall_ms: 258, cluster_ms: 3 }),
+            "3508 02010000000000000300000000000000",
         ),
     ]
 }
@@ -337,7 +341,7 @@ fn unsupported_version_is_reported() {
     let hello = with(&joined(&hello()), 10, newer);
     let refused = decode(&mut with(&hello, 11, newer + 2), 4096).unwrap_err();
     assert_eq!(refused, PeerFrameError::Version { theirs: versions(newer, newer + 2) });
-    assert!(refused.to_string().contains("supports peer protocol version 8 to 10"), "{refused}");
+    assert!(refused.to_string().contains("supports peer protocol version 9 to 11"), "{refused}");
 }
 
 /// The peer supports the current protocol version and the next one.

@@ -134,7 +134,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         let results = state.take_tree_results();
         self.forwarder.applied(entry, self.applier.outcomes(), results.as_ref());
-        self.deadlines.observe_entry(&context!(self), state, entry, self.clock.timestamp_ms());
+        // Only after a leader's first entry does its state show what the earlier leaders have done.
+        if !self.clock.is_leading() && entry.term == self.raft.term() && self.raft.is_leader_ready()
+        {
+            self.clock.begin_leading(&context!(self));
+            self.deadlines.begin_leases(self.now, state, self.clock.timestamp_ms());
+        }
         for applied in self.applier.outcomes() {
             if let Outcome::Lease(outcome) = applied.outcome {
                 self.deadlines.observe_lease(&context!(self), state, outcome);

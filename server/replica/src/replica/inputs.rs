@@ -325,6 +325,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::Levels { state, supported } => {
                 self.levels.observe(state);
                 self.peers.set_level(from, link, supported);
+                self.clock.report(&mut context!(self), from);
             }
             PeerMessage::StateHash { index, hash } => {
                 self.self_check.handle_hash(&context!(self), from, index, hash);
@@ -333,6 +334,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.placement.handle_readiness(from, can_lead, self.now);
             }
             PeerMessage::Health(health) => self.peers.set_health(from, link, health, self.now),
+            PeerMessage::Clock(report) => {
+                self.clock.handle_report(&context!(self), (from, link), report);
+            }
             PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
             PeerMessage::Relayed { id, relayed } if Forwarder::is_stop(id, &relayed) => {
                 self.forwarder.handle_stop(&mut context!(self), from, link);

@@ -62,6 +62,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Runs the periodic work of all components.
     fn tick(&mut self) {
+        self.clock.tick(&mut context!(self));
         let (applied, timestamp_ms) = (self.applier.index(), self.clock.timestamp_ms());
         self.check_space();
         self.repair.check_unreadable(&mut context!(self), &mut self.checkpointer);

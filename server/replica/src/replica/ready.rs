@@ -61,7 +61,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.engine.set_committed(committed.0, self.now.0);
         self.proposer.clear_pending_bytes();
         self.publish_floors();
-        self.reads.serve(&mut context!(self), self.applier.index(), &mut self.deadlines);
+        let (applied, now_ms) = (self.applier.index(), self.clock.timestamp_ms());
+        self.reads.serve(&mut context!(self), applied, &mut self.deadlines, now_ms);
         Ok(())
     }
 
@@ -113,7 +114,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn begin_leadership(&mut self) {
-        self.clock.begin_leading();
         if !mutant::is(Mutant::DeadlinesForgotten) {
             self.deadlines.begin(self.state.read().sessions());
         }

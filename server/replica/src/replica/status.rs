@@ -79,6 +79,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain(self.compactor.figures(&self.state.read()))
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
+            .chain([("wall_clock_ms", self.clock.wall_ms())])
             .chain([(Availability::STAT, self.availability() as u64)])
             .chain([("data_encrypted", u64::from(self.engine.meta().data_key.is_some()))])
             .chain([("data_bytes", self.state.read().data_bytes())])
@@ -108,7 +109,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             || (self.memory.is_full() && self.raft.role() == RoleKind::Leader)
     }
 
-    /// Returns the conditions under which this node refuses writes or cannot vote.
+    /// Returns the conditions under which this node refuses writes or cannot vote, and those of
+    /// the clocks.
     pub(super) fn conditions(&self) -> Conditions {
         let (state, health) = (self.state.read(), self.engine.health());
         let has_alarm = |kind| state.metadata().of_kind(kind).next().is_some();
@@ -122,7 +124,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             (Condition::QuotaExceeded, self.quotas.is_exceeded(self.now)),
             (Condition::Recovering, self.raft.recovery_id().is_some()),
         ];
-        conditions.into_iter().filter_map(|(condition, holds)| holds.then_some(condition)).collect()
+        let holding = conditions.into_iter().filter_map(|(it, holds)| holds.then_some(it));
+        Conditions(holding.collect::<Conditions>().0 | self.clock.conditions().0)
     }
 
     pub(super) fn report(&self) -> Report {

@@ -7,7 +7,8 @@
 //! That deadline is in cluster time, which also runs during an outage. The new leader therefore adds
 //! the duration of the outage to the timer. After a long outage it also logs a renewal, so that the
 //! next leader does not count the outage either. Shorter outages leave the stored deadline alone, so
-//! a lease expires even if the leader keeps changing.
+//! a lease expires even if the leader keeps changing. The next leader does not know of such an
+//! extension, so a client is told only of the time until the stored deadline.
 //!
 //! Invariants: `due` holds one entry for each timer, under the timer's `due_us`. `long` counts the
 //! timers with a stored deadline.
@@ -129,11 +130,12 @@ impl LeaseTimers {
 
     /// Returns the timer of a lease, or `None` if the lease does not exist. If the request renews a
     /// lease with a TTL of at most 60 s, restarts the timer first, or returns `None` if that lease
-    /// is already expiring.
+    /// is already expiring. `now_ms` is the cluster time.
     pub(super) fn serve(
         &mut self,
         state: &State,
         request: LeaseTimerRequest,
+        now_ms: u64,
         clock_us: u64,
     ) -> Option<LeaseTimer> {
         let session = state.lease_session(request.id)?;
@@ -154,7 +156,8 @@ impl LeaseTimers {
             lease.ttl_ms()
         } else {
             // The clock steps back by part of a tick if that tick turns out to be stalled.
-            (timer.due_us.saturating_sub(clock_us) / 1_000).min(lease.ttl_ms())
+            let timer_ms = (timer.due_us.saturating_sub(clock_us) / 1_000).min(lease.ttl_ms());
+            timer_ms.min(lease.remaining_ms(now_ms))
         };
         Some(LeaseTimer { session, ttl_s: lease.ttl_s, remaining_ms, revision: state.revision() })
     }
@@ -263,7 +266,14 @@ mod tests {
 
         fn remaining_ms(&mut self, seconds: u64, id: i64, renew: bool) -> Option<u64> {
             let request = LeaseTimerRequest { id, renew };
-            Some(self.timers.serve(&self.state, request, seconds * SECOND_US)?.remaining_ms)
+            let timer =
+                self.timers.serve(&self.state, request, seconds * 1_000, seconds * SECOND_US);
+            Some(timer?.remaining_ms)
+        }
+
+        /// The time until the leader proposes the expiry of its only lease.
+        fn timer_ms(&self, seconds: u64) -> u64 {
+            (self.timers.due.first().unwrap().0 - seconds * SECOND_US) / 1_000
         }
 
         fn due(&mut self, seconds: u64) -> Vec<Command> {
@@ -306,7 +316,7 @@ mod tests {
         leader.elect(500);
         assert_eq!(leader.remaining_ms(500, 7, false), Some(100_000));
         leader.elect(900);
-        assert_eq!(leader.remaining_ms(900, 7, false), Some(GRACE_MS));
+        assert_eq!((leader.timer_ms(900), leader.remaining_ms(900, 7, false)), (GRACE_MS, Some(0)));
     }
 
     #[test]
@@ -314,9 +324,9 @@ mod tests {
         let mut leader = Leader::with_lease(7, 600);
         leader.run(505);
         leader.begin(510, None);
-        assert_eq!((leader.remaining_ms(510, 7, false), leader.due(510)), (Some(100_000), vec![]));
+        assert_eq!((leader.timer_ms(510), leader.due(510)), (100_000, vec![]));
         leader.begin(900, None);
-        assert_eq!(leader.remaining_ms(900, 7, false), Some(100_000));
+        assert_eq!(leader.timer_ms(900), 100_000);
         assert_eq!(leader.due(900), [Command::Lease(LeaseCommand::Renew { session: 1 })]);
     }
 
@@ -325,7 +335,7 @@ mod tests {
         let mut leader = Leader::with_lease(7, 600);
         leader.run(600);
         leader.begin(900, None);
-        assert_eq!((leader.remaining_ms(900, 7, false), leader.due(900)), (Some(GRACE_MS), vec![]));
+        assert_eq!((leader.timer_ms(900), leader.due(900)), (GRACE_MS, vec![]));
     }
 
     #[test]

@@ -32,6 +32,7 @@ pub struct Cluster<O: PeerQueue> {
     last_link: Link,
     /// The partitioned nodes. All messages to and from them are dropped.
     isolated: BTreeSet<u64>,
+    wall_offsets_ms: BTreeMap<u64, u64>,
     starts: u64,
     snapshots_sent: u64,
     now_us: u64,
@@ -47,6 +48,7 @@ impl<O: PeerQueue> Cluster<O> {
             links: BTreeMap::new(),
             last_link: Link(0),
             isolated: BTreeSet::new(),
+            wall_offsets_ms: BTreeMap::new(),
             starts: 0,
             snapshots_sent: 0,
             now_us: 0,
@@ -61,6 +63,11 @@ impl<O: PeerQueue> Cluster<O> {
     /// The simulated time, in microseconds.
     pub fn now_us(&self) -> u64 {
         self.now_us
+    }
+
+    /// Sets how far the wall clock of a node is ahead of the simulated time, also after a restart.
+    pub fn set_wall_offset(&mut self, id: u64, offset_ms: u64) {
+        self.wall_offsets_ms.insert(id, offset_ms);
     }
 
     /// The number of snapshot offers that were delivered.
@@ -197,7 +204,8 @@ impl<O: PeerQueue> Cluster<O> {
     /// shut down, and delivers the messages. After a replica's error, nothing is delivered.
     pub fn step_by(&mut self, us: u64) -> Result<(), ReplicaError> {
         self.now_us += us;
-        for node in self.running.values_mut().filter(|node| !node.replica.is_stopped()) {
+        for (id, node) in self.running.iter_mut().filter(|(_, node)| !node.replica.is_stopped()) {
+            node.wall_offset_ms = self.wall_offsets_ms.get(id).copied().unwrap_or(0);
             node.turn(self.now_us)?;
         }
         let mut sent = Vec::new();

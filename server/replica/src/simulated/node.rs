@@ -99,6 +99,8 @@ pub struct Node<O: Outbox> {
     pub replica: Replica<SimHandle, O>,
     /// The inputs of the next event-loop turn.
     pub inputs: Vec<Input>,
+    /// How far the wall clock is ahead of the simulated time, in milliseconds.
+    pub wall_offset_ms: u64,
     disk: SimDisk,
     /// The view of the cluster that the node presents in a handshake.
     view: ClusterView,
@@ -138,14 +140,18 @@ impl<O: Outbox> Node<O> {
         let view = ClusterView { founding, admitted, index: LogIndex(0), roster };
         let locations = LocationChecker::new(disk.clone(), settings.engine.keyring.is_some());
         let replica = replica.expect("the log recovers");
-        Node { replica, inputs: Vec::new(), disk, view, locations }
+        Node { replica, inputs: Vec::new(), wall_offset_ms: 0, disk, view, locations }
     }
 
-    /// Runs an event-loop turn at the time `now_us`, which is also the wall clock. Panics if a
-    /// location is then in a free log file.
+    /// Runs an event-loop turn at the time `now_us`. Panics if a location is then in a free log
+    /// file.
     pub fn turn(&mut self, now_us: u64) -> Result<(), ReplicaError> {
         self.disk.advance(now_us);
-        self.replica.turn(Micros(now_us), now_us / 1_000, &mut self.inputs)?;
+        self.replica.turn(
+            Micros(now_us),
+            now_us / 1_000 + self.wall_offset_ms,
+            &mut self.inputs,
+        )?;
         let is_intact = self.disk.counters().flipped_bits == 0;
         if let Err(reason) = self.locations.check(&self.replica, is_intact) {
             panic!("node {}: {reason}", self.replica.raft().id());

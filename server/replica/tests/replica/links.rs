@@ -7,7 +7,7 @@ use support::cluster_report::ClusterReport;
 use crate::cluster::Cluster;
 
 /// Returns the name and the nodes of each warning in the statistics of a node.
-fn warnings(cluster: &mut Cluster, id: u64) -> Vec<(&'static str, Vec<u64>)> {
+pub(crate) fn warnings(cluster: &mut Cluster, id: u64) -> Vec<(&'static str, Vec<u64>)> {
     let reply_to = cluster.reply_to();
     cluster.push(id, Input::Figures(reply_to));
     let answer = cluster.answer(id, reply_to.request);

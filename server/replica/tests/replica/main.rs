@@ -3,6 +3,7 @@
 mod capacity;
 mod catch_up;
 mod checkpoints;
+mod clocks;
 mod cluster;
 mod compares;
 mod corruption;

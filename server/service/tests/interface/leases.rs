@@ -130,8 +130,30 @@ fn short_outage_postpones_a_long_lease_without_restarting_it() {
     let mut cluster = with_lease(7, 100);
     wait(&mut cluster, 45);
     lose_quorum(&mut cluster, 12);
-    let remaining_s = remaining_s(&mut cluster, 7).unwrap();
-    assert!((52..=57).contains(&remaining_s), "{remaining_s}");
+    wait(&mut cluster, 51);
+    assert_eq!(remaining_s(&mut cluster, 7), Some(0));
+    wait(&mut cluster, 7);
+    assert_eq!(remaining_s(&mut cluster, 7), None);
+}
+
+/// Regression: the leader reported an extension that only it knew, so the next election took up to
+/// 20 s from a lease.
+#[test]
+fn reported_time_of_a_long_lease_survives_an_election() {
+    let stall_disks = |cluster: &mut Cluster| {
+        (1..=3).for_each(|id| cluster.disk(id).stall(4_000_000));
+        let mut writer = Client::of(cluster, cluster.leader());
+        writer.call(cluster, put("a", 1)).unwrap();
+    };
+    let outages: [fn(&mut Cluster); 2] = [|cluster| lose_quorum(cluster, 12), stall_disks];
+    for outage in outages {
+        let mut cluster = with_lease(7, 90);
+        outage(&mut cluster);
+        let reported_s = remaining_s(&mut cluster, 7).unwrap();
+        fail_over(&mut cluster);
+        let later_s = remaining_s(&mut cluster, 7).unwrap();
+        assert!(later_s + 6 >= reported_s, "{reported_s} s, and 5 s later {later_s} s");
+    }
 }
 
 #[test]

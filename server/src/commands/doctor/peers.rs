@@ -85,7 +85,9 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
         let round_trip_ms = clock.now().0 / 1000;
         findings.push(match figures {
             Ok(figures) => {
-                difference(endpoint, figures.get("clock_ms").copied(), sent_ms, round_trip_ms)
+                // Earlier releases report only the cluster time, which followed their clock.
+                let clock_ms = figures.get("wall_clock_ms").or(figures.get("clock_ms"));
+                difference(endpoint, clock_ms.copied(), sent_ms, round_trip_ms)
             }
             Err(error) => {
                 let text = format!("{endpoint} does not respond: {error}");
@@ -113,7 +115,7 @@ fn difference(endpoint: &str, clock_ms: Option<u64>, sent_ms: u64, round_trip_ms
         Finding::warning(
             "node",
             text,
-            "synchronize both clocks: keys with a TTL expire according to the leader's clock",
+            "synchronize both clocks: keys and messages expire according to the nodes' clocks",
         )
     } else if difference == 0 {
         Finding::ok("node", format!("{endpoint} responds; its clock and the local clock agree"))

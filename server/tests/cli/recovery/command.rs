@@ -12,11 +12,11 @@ use crate::support::{Node, Process};
 const SLICE: Duration = Duration::from_millis(1);
 
 /// The `libfaketime` library.
-pub(super) struct FakeTime(String);
+pub(crate) struct FakeTime(String);
 
 impl FakeTime {
     /// Reports a skip and returns `None` if the library is not installed.
-    pub(super) fn find() -> Option<FakeTime> {
+    pub(crate) fn find() -> Option<FakeTime> {
         kit::require(kit::Capability::Program("faketime")).then(|| {
             let mut faketime = Command::new("faketime");
             faketime.args(["-m", "now", "printenv", "LD_PRELOAD"]);
@@ -28,7 +28,7 @@ impl FakeTime {
     }
 
     /// Sets the wall clock of `command` to an offset such as `+1h`, or to `@DATE TIME`.
-    pub(super) fn apply(&self, command: &mut Command, clock: &str) {
+    pub(crate) fn apply(&self, command: &mut Command, clock: &str) {
         command.env("LD_PRELOAD", &self.0).env("FAKETIME", clock);
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     }
