@@ -288,7 +288,6 @@ fn keep_alive_with_a_body_is_refused() {
     assert!(matches!(decode(&mut wire, 4096), Err(PeerFrameError::Malformed(_))));
 }
 
-/// Regression: node IDs start at 1, and a handshake message with ID 0 crashed the link's reader.
 #[test]
 fn hello_reports_encryption_in_a_header_byte_that_was_padding() {
     let plain = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));
@@ -300,6 +299,7 @@ fn hello_reports_encryption_in_a_header_byte_that_was_padding() {
     assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(Some(message)));
 }
 
+/// Regression: node IDs start at 1, and a handshake message with ID 0 crashed the link's reader.
 #[test]
 fn hello_of_node_0_is_refused() {
     let hello = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));
