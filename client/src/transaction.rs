@@ -62,6 +62,10 @@ impl Client {
     /// [`ErrorCode::BadRequest`]. An [`Operation::Require`] sees the effects of the operations
     /// before it; if it fails, the transaction is aborted with [`ErrorCode::ConditionFailed`].
     ///
+    /// All reads together return one page of 1 MiB. If a read without a limit does not fit, a
+    /// transaction that changes a key fails with [`ErrorCode::TooLarge`], and changes nothing.
+    /// Otherwise a truncated read sets `more`.
+    ///
     /// A transaction has at most 30,000 operations and 64 `If` operations, and its total size must
     /// not exceed the value size limit (1 MiB by default). It fails with
     /// [`ErrorCode::UpgradePending`] until all members support protocol version 3.

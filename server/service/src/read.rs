@@ -45,6 +45,7 @@ mod range;
 mod transaction;
 mod unlocked;
 mod walker;
+mod whole_reads;
 mod znodes;
 
 pub use count::Count;
@@ -58,6 +59,7 @@ use page::Page;
 pub(crate) use transaction::ReadOnlyTxn;
 pub use transaction::TxnRecord;
 pub(crate) use unlocked::Unlocked;
+pub(crate) use whole_reads::{needs_whole_reads, results_bytes};
 pub(crate) use znodes::{ZnodeReads, ZnodeStep};
 
 /// Limit on the work that a query does while it holds the state lock, counted in visited versions,
@@ -280,6 +282,7 @@ impl Query {
     /// limit pauses further reads. A long range waits, because its next fetch may fill the output.
     pub(crate) fn should_run_next(&self) -> bool {
         matches!(self, Query::Kv(query) if query.is_range_complete())
+            || matches!(self, Query::Transaction(_))
     }
 
     /// Returns the revision of the write whose results the query builds, if it builds any.
@@ -293,6 +296,9 @@ impl Query {
 
     /// Returns the estimated memory of the result that earlier steps have built.
     pub(crate) fn result_bytes(&self) -> usize {
+        if let Query::Transaction(record) = self {
+            return record.bytes();
+        }
         if let Query::Kv(query) = self { query.bytes() } else { 0 }
     }
 }
@@ -342,10 +348,8 @@ impl View<'_> {
             Query::Logs(query) => {
                 Step::Done(Reply::Result(self.describe_logs(&query, &mut usage.budget)))
             }
-            Query::Transaction(record) => {
-                self.transaction_results(&record, &mut usage.budget)?.map(Reply::of)
-            }
-            Query::ReadOnly(transaction) => self.read_only(transaction, &mut usage.budget)?,
+            Query::Transaction(record) => self.transaction_results(record, usage)?.map(Reply::of),
+            Query::ReadOnly(transaction) => self.read_only(transaction, usage)?,
             Query::Kv(query) => self.kv(query, usage)?,
             Query::KvGet { key, hint } => self.kv_get(key, hint, usage)?,
             Query::Lease(query) => {
@@ -644,6 +648,7 @@ mod tests {
             changed: false,
             branches: 0,
             first_position: None,
+            paused: None,
         };
         let mut fetch = fetch_for([1, 100, 0, 200], Query::Transaction(record));
         let (requests, _) = fetch.take_requests();

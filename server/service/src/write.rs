@@ -10,13 +10,13 @@ use protocol::{
 };
 use replica::{AcquireWait, MembersRequest, SpaceNeed};
 use state::{
-    CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait, encode_appends,
-    encode_command_ref, encode_lock_names, encode_operations,
+    CommandRef, ExpectRef, LeaseCommand, LockTerms, OperationWriter, Origin, Outcome,
+    RELEASE_0_2_LEVEL, Wait, encode_command_ref, encode_lock_names,
 };
 use support::text::counted;
 
 use crate::access::authorizer::Authorizer;
-use crate::read::{Count, Query, ReadOnlyTxn, abort_error};
+use crate::read::{Count, Query, ReadOnlyTxn, abort_error, needs_whole_reads, results_bytes};
 
 mod bulk;
 mod kv;
@@ -79,20 +79,25 @@ pub(crate) fn is_sheddable(request: &Request) -> bool {
 }
 
 /// Decides how to execute `request`. For a write, checks permissions and encodes the command into
-/// `command`.
+/// `command`. `reachable_level` is the feature level that the cluster can reach without an upgrade.
 ///
 /// The request must already satisfy the protocol's limits. This function checks the state machine's
 /// limits, because a committed command that exceeds them would stop every replica.
 pub fn plan(
     mut request: Request,
+    reachable_level: u16,
     authorizer: &Authorizer,
     command: &mut BytesMut,
 ) -> Result<Plan, Error> {
     hide_in_request(&mut request, authorizer.range_boundaries());
-    plan_into(request, &mut CommandWriter { authorizer, bytes: command })
+    plan_into(request, reachable_level, &mut CommandWriter { authorizer, bytes: command })
 }
 
-fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, Error> {
+fn plan_into(
+    request: Request,
+    reachable_level: u16,
+    command: &mut CommandWriter<'_>,
+) -> Result<Plan, Error> {
     Ok(match request {
         Request::Ping => Plan::Ping,
         Request::Status => Plan::Status,
@@ -171,7 +176,7 @@ fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, 
             plan_write(origin, room, &swap, command)?
         }
         Request::Transaction { origin, operations } => {
-            plan_transaction(origin, operations, command)?
+            plan_transaction(origin, operations, reachable_level, command)?
         }
         Request::SessionOpen { nonce, ttl_ms, label } => {
             let open = CommandRef::SessionOpen { ttl_ms, nonce, label: &label };
@@ -262,6 +267,7 @@ pub(crate) fn plan_lease_command(
 fn plan_transaction(
     origin: protocol::Origin,
     operations: Vec<Operation>,
+    reachable_level: u16,
     command: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
     command.authorizer.check_reads(&operations)?;
@@ -273,23 +279,38 @@ fn plan_transaction(
     }
     let room =
         if operations.iter().any(Operation::stores) { SpaceNeed::Needs } else { SpaceNeed::Frees };
-    let encoded = encode_operations(&operations);
+    let mut writer = writer_for(&operations, reachable_level);
+    writer.write_request(&operations);
+    let encoded = writer.finish();
     let transaction = CommandRef::Transaction { operations: &encoded };
     plan_write(origin, room, &transaction, command)?;
     let operations = Some(operations.into());
     Ok(Plan::Write { room, wait: None, level: transaction.level(), operations })
 }
 
+/// Returns the writer for a native transaction. Its command has reads only if they may abort it, and
+/// not during an upgrade, which must refuse no request that the earlier release accepts.
+fn writer_for(operations: &[Operation], reachable_level: u16) -> OperationWriter {
+    if reachable_level >= RELEASE_0_2_LEVEL && needs_whole_reads(operations) {
+        OperationWriter::with_page_checks(results_bytes(operations))
+    } else {
+        OperationWriter::default()
+    }
+}
+
 /// Checks a valid append, and encodes its command into `bytes`.
 pub(crate) fn plan_append(
     append: Append,
+    reachable_level: u16,
     authorizer: &Authorizer,
     bytes: &mut BytesMut,
 ) -> Result<Plan, Error> {
     let Append { origin, mut operations } = append;
     hide_in_operations(&mut operations, authorizer.range_boundaries());
     authorizer.check_reads(&operations)?;
-    let (encoded, room) = (encode_appends(&operations), SpaceNeed::Needs);
+    let mut writer = writer_for(&operations, reachable_level);
+    writer.write_appends(&operations);
+    let (encoded, room) = (writer.finish(), SpaceNeed::Needs);
     let command = CommandRef::Transaction { operations: &encoded };
     plan_write(origin, room, &command, &mut CommandWriter { authorizer, bytes })?;
     let operations = Some(operations.into());
@@ -456,10 +477,33 @@ mod tests {
     use super::*;
 
     fn space_need(request: Request) -> SpaceNeed {
-        match plan(request, &Authorizer::default(), &mut BytesMut::new()) {
+        match plan(request, RELEASE_0_2_LEVEL, &Authorizer::default(), &mut BytesMut::new()) {
             Ok(Plan::Write { room, .. }) => room,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn command_has_reads_only_if_they_may_not_fit_and_every_member_can_check_them() {
+        let command = |operations: &[Operation], reachable_level| {
+            let origin = protocol::Origin { session: 1, sequence: 1, lowest_unanswered: 1 };
+            let request = Request::Transaction { origin, operations: operations.into() };
+            let mut bytes = BytesMut::new();
+            plan(request, reachable_level, &Authorizer::default(), &mut bytes).unwrap();
+            bytes
+        };
+        let is_checked = |operations: &[Operation]| {
+            command(operations, RELEASE_0_2_LEVEL) != command(operations, RELEASE_0_2_LEVEL - 1)
+        };
+        let read = |limit| Operation::Read(Scan { limit, ..Scan::new(KeyRange::all()) });
+        let (get, put) = (|| Operation::get("a"), || Operation::put("a", "1"));
+        let choose = |then, otherwise| Operation::If { conditions: Vec::new(), then, otherwise };
+        assert!(is_checked(&[read(0), put()]));
+        assert!(is_checked(&[get(), get(), put()]));
+        assert!(is_checked(&[read(9), choose(vec![put()], vec![get()])]));
+        assert!(!is_checked(&[read(0), read(0)]));
+        assert!(!is_checked(&[read(9), read(9), put()]));
+        assert!(!is_checked(&[choose(vec![get(), put()], vec![get()])]));
     }
 
     /// Regression test: lock acquires were classed as freeing space, and filled the reserve of a

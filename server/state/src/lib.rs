@@ -120,8 +120,8 @@ pub use metadata::{
 pub use mutant;
 pub use operation::{
     ConditionRef, LocatedOperation, LogOpcode, LogOperation, OPERATION_HEADER_BYTES, Operation,
-    OperationWriter, Operations, TRANSACTION_DEPTH_MAX, encode_appends, encode_log_write,
-    encode_operations,
+    OperationWriter, Operations, PageCheck, TRANSACTION_DEPTH_MAX, encode_appends,
+    encode_log_write, encode_operations,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
 pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};

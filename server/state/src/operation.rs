@@ -19,11 +19,14 @@ use engine::bytes_reader::{Cursor, length_u32};
 mod append;
 mod log;
 mod log_writer;
+mod page_check;
 mod writer;
 
 pub(crate) use append::{joined, position_of, prefix_of};
 pub use log::{LogOpcode, LogOperation};
 pub use log_writer::encode_log_write;
+pub use page_check::PageCheck;
+pub(crate) use page_check::PageTerms;
 pub use writer::{OperationWriter, encode_appends, encode_operations};
 
 /// The maximum nesting depth of the `if` operations in a transaction.
@@ -65,6 +68,8 @@ const OPEN: u8 = 0x80;
 const KEEP_VALUE: u8 = 0x01;
 /// Flag in the variant byte of a put with a lease: the key keeps its lease.
 const KEEP_LEASE: u8 = 0x02;
+/// Flag in the variant byte of a check read: a [`PageCheck`] follows the range.
+const HAS_PAGE: u8 = 0x01;
 
 /// A condition that borrows its keys and values.
 pub type ConditionRef<'a> = Condition<&'a [u8]>;
@@ -174,6 +179,9 @@ pub enum Operation<'a> {
         end: Option<&'a [u8]>,
         /// The revision to read at; 0 is the current revision.
         revision: u64,
+        /// Present for a native read. If the read has no limit and does not fit into the reply, a
+        /// transaction that changes a key aborts.
+        page: Option<PageCheck<'a>>,
         /// The position of the operation in the client's request.
         number: u32,
     },
@@ -343,10 +351,12 @@ impl<'a> Operations<'a> {
             .map(|placed| placed.operation)
     }
 
-    /// Iterates over the conditions, requirements and deletes of all branches, in encoding order.
+    /// Iterates over the conditions, requirements, page checks and deletes of all branches, in
+    /// encoding order.
     pub(crate) fn conditions_and_deletes(self) -> impl Iterator<Item = Operation<'a>> + use<'a> {
         let is_wanted = |it: &Header| {
             matches!(it.kind, CONDITION | REQUIRE | LEASE_CONDITION | DELETE | DELETE_UNLIMITED)
+                || it.has_page_check()
         };
         self.select(is_wanted).map(|placed| placed.operation)
     }
@@ -492,7 +502,7 @@ struct Parts<'a> {
     key: &'a [u8],
     value: &'a [u8],
     /// For a condition that compares the values of a key range, the end key of that range.
-    /// `arguments[0]` holds its length.
+    /// `arguments[0]` holds its length. For a check read, its page check.
     appendix: &'a [u8],
     arguments: [u64; 2],
     /// The third argument of an operation on a log, which follows the value.
@@ -557,9 +567,11 @@ impl<'a> Parts<'a> {
                 let value = value.unwrap_or_default();
                 Parts { kind: PUT_WITH_LEASE, variant, key, value, arguments, ..NO_PARTS }
             }
-            Operation::CheckRead { start: key, end, revision, number } => {
-                let ((variant, value), arguments) = (bounds(end), [revision, number.into()]);
-                Parts { kind: CHECK_READ, variant, key, value, arguments, ..NO_PARTS }
+            Operation::CheckRead { start: key, end, revision, page, number } => {
+                let ((open, value), arguments) = (bounds(end), [revision, number.into()]);
+                let (variant, appendix) =
+                    page.map_or((open, &[][..]), |page| (open | HAS_PAGE, page.0.as_slice()));
+                Parts { kind: CHECK_READ, variant, key, value, appendix, arguments, ..NO_PARTS }
             }
             Operation::DeleteUnlimited { start, end } => {
                 let (variant, value) = bounds(end);
@@ -730,7 +742,9 @@ impl Header {
             },
             CHECK_READ => {
                 let end = self.end(value);
-                Operation::CheckRead { start: key, end, revision: first, number: number()? }
+                let page =
+                    if self.has_page_check() { Some(PageCheck::open(rest.bytes)?) } else { None };
+                Operation::CheckRead { start: key, end, revision: first, page, number: number()? }
             }
             DELETE_UNLIMITED => Operation::DeleteUnlimited { start: key, end: self.end(value) },
             APPEND => {
@@ -778,6 +792,7 @@ impl Header {
     fn is_of_release_0_2(self) -> bool {
         matches!(self.kind, CONDITION | REQUIRE) && self.variant & TARGET_MASK == TARGET_COUNTER
             || self.kind == LOG && self.variant > LogOpcode::Merge as u8
+            || self.has_page_check()
     }
 
     fn relation(self) -> Relation {

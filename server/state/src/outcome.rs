@@ -279,11 +279,13 @@ pub enum AbortReason {
     LogReplaced = 23,
     /// An `if` compares a key as a counter, and its value is not an integer.
     BranchOnNonNumber = 24,
+    /// The transaction changes a key, and a read without a limit does not fit into its reply.
+    ReplyTooLarge = 25,
 }
 
 impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [AbortReason; 25] = [
+    const ALL: [AbortReason; 26] = [
         AbortReason::ConditionFailed,
         AbortReason::NotHolder,
         AbortReason::NotANumber,
@@ -309,6 +311,7 @@ impl AbortReason {
         AbortReason::FuturePosition,
         AbortReason::LogReplaced,
         AbortReason::BranchOnNonNumber,
+        AbortReason::ReplyTooLarge,
     ];
 
     /// Returns whether the client should send the same request again. A session does not cache such

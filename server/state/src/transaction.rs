@@ -34,8 +34,10 @@ use crate::source::EntrySource;
 use crate::store::{Edit, RevisionError, Store};
 
 mod log;
+mod reply_page;
 
 pub(crate) use log::{advanced_cursor, repeated_advance};
+use reply_page::ReplyPage;
 
 /// A transaction with this many operations costs about as much as a put, which spends no budget.
 const FREE_OPERATIONS: u64 = 2;
@@ -67,6 +69,7 @@ pub(crate) struct TransactionPlan {
     resume_offset: usize,
     /// The position of the first record that was appended.
     first_position: Option<u64>,
+    reply: ReplyPage,
 }
 
 /// The operation that aborted a transaction, and the reason.
@@ -96,9 +99,10 @@ struct Execution<'s, 'e> {
     visited: &'s mut VisitedKeys,
     resume_offset: &'s mut usize,
     first_position: &'s mut Option<u64>,
+    reply: &'s mut ReplyPage,
     /// The number of keys that deletes without a key limit may still remove in this pass.
     keys_left: u64,
-    /// The number of operations that this pass has executed.
+    /// The number of operations that this pass has executed, and of the keys in their page checks.
     executed: u64,
 }
 
@@ -174,7 +178,7 @@ impl Transaction<'_> {
         keys_max: u64,
         budget: &mut ApplyBudget,
     ) -> Result<Progress, Failed> {
-        let TransactionPlan { branches, visited, resume_offset, first_position, .. } = plan;
+        let TransactionPlan { branches, visited, resume_offset, first_position, reply, .. } = plan;
         let visited_before = visited.0;
         let mut execution = Execution {
             transaction: self,
@@ -182,6 +186,7 @@ impl Transaction<'_> {
             visited,
             resume_offset,
             first_position,
+            reply,
             keys_left: keys_max,
             executed: 0,
         };
@@ -189,7 +194,13 @@ impl Transaction<'_> {
             branches.for_each_taken(self.operations, &mut 0, &mut |it| execution.execute(it));
         budget.spend(execution.visited.0 - visited_before + (keys_max - execution.keys_left));
         budget.spend(execution.executed.saturating_sub(FREE_OPERATIONS));
-        result
+        let progress = result?;
+        match reply.overflow() {
+            Some(number) if edit.is_changed() => {
+                Err(Failed { number, why: AbortReason::ReplyTooLarge })
+            }
+            _ => Ok(progress),
+        }
     }
 
     /// Records in `plan` the branch of every `if` and the size of the deletes without a key limit.
@@ -493,8 +504,12 @@ impl Execution<'_, '_> {
                 let put = self.put_with_lease(placed, key, value, lease);
                 put.map_err(|why| Failed { number, why })?;
             }
-            Operation::CheckRead { revision, number, .. } => {
+            Operation::CheckRead { start, end, revision, page, number } => {
                 self.check_read(revision).map_err(|why| Failed { number, why })?;
+                if let Some(page) = page {
+                    let keys = self.edit.keys();
+                    self.executed += self.reply.add(keys, (start, end), page.terms(), number);
+                }
             }
             Operation::DeleteUnlimited { start, end } => {
                 return Ok(self.delete_unlimited(placed, start, end));

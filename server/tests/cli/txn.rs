@@ -88,6 +88,28 @@ fn if_on_a_key_that_the_transaction_has_written_is_refused() {
     assert_eq!(node.text(&["get", "stock"]), "1\n");
 }
 
+/// Regression: a truncated get only printed a warning, even if the transaction deleted its range.
+#[test]
+fn get_that_does_not_fit_fails_and_changes_nothing() {
+    let node = start();
+    for key in ["in/1", "in/2"] {
+        run_with_input(&mut node.client(&["put", key, "-"]), &vec![b'v'; 700_000]).expect(0, &[]);
+    }
+    let drain = txn(&node, &[], b"\nget in/ --prefix\ndel in/ --prefix");
+    drain.expect(1, &["too_large", "not applied", "in pages"]);
+    assert_eq!(node.text(&["count", "in/"]), "2\n");
+    for (flags, get, code) in [
+        (&[][..], "", 1),
+        (&["-o", "json"], "", 1),
+        (&[], "--limit 1", 0),
+        (&[], "--limit 2", 1),
+        (&["-o", "json"], "--limit 2", 0),
+    ] {
+        let read = txn(&node, flags, format!("\nget in/ --prefix {get}").as_bytes());
+        assert_eq!((read.code, read.stderr.contains("omits keys")), (Some(code), code == 1));
+    }
+}
+
 /// Regression: `txn` had no `append`, and its sequential put landed behind the last record.
 #[test]
 fn append_follows_the_last_record_atomically() {
@@ -158,6 +180,7 @@ fn wal_dump_shows_the_operations_of_a_transaction() {
         "condition city: value = 4 bytes",
         "then",
         "put city, 14-byte value",
+        "read c: up to d, revision 0",
         "delete town",
     ];
     assert!(lines.windows(expected.len()).any(|lines| lines == expected), "{text}");

@@ -1,9 +1,7 @@
 //! Prints the results of a transaction as text or JSON.
 
-use std::io::Write;
-
 use client::{Error, TransactionReply};
-use protocol::{Operation, OperationResult, RangeItem, Scan};
+use protocol::{Operation, OperationResult, RANGE_PAGE_BYTES_MAX, RangeItem, Scan};
 use serde_json::{Map, Value, json};
 use support::json::Values;
 use support::json::insert_bytes;
@@ -31,9 +29,33 @@ pub(super) fn write(
             output.json(&json!({ "results": results, "revision": revision }))?
         }
     };
+    if is_truncated(operations, results, format) {
+        let message = format!(
+            "the transaction succeeded at revision {revision}, but the output omits keys: its gets \
+             may return {RANGE_PAGE_BYTES_MAX} bytes in all"
+        );
+        return Err(Failure::failed(message).hint(format!(
+            "`holdfast range --revision {revision}` reads a range of any size; to read a part, \
+             give the get a limit, and check `more` in the output of `-o json`"
+        )));
+    }
     let failed =
         |result: &OperationResult| matches!(result, OperationResult::If { held: false, .. });
     Ok(if results.iter().any(failed) { Exit::ConditionFalse } else { Exit::Done })
+}
+
+/// Returns whether the size of the reply has cut a read short. JSON output may report that in `more`
+/// for a read with a limit.
+fn is_truncated(operations: &[Operation], results: &[OperationResult], format: Format) -> bool {
+    operations.iter().zip(results).any(|pair| match pair {
+        (Operation::If { then, otherwise, .. }, OperationResult::If { held, results }) => {
+            is_truncated(if *held { then } else { otherwise }, results, format)
+        }
+        (Operation::Read(scan), OperationResult::Read { items, more: true }) => {
+            scan.limit == 0 || format == Format::Plain && items.len() < scan.limit as usize
+        }
+        _ => false,
+    })
 }
 
 /// Appends the text output of each operation to `parts`. An operation prints as the `holdfast`
@@ -58,15 +80,7 @@ fn render(
                 render(chosen, results, revision, parts)?;
                 continue;
             }
-            (Operation::Read(scan), OperationResult::Read { items, more }) => {
-                if *more && items.len() as u64 != u64::from(scan.limit) {
-                    // Warn that the response size limit, not the requested limit, cut the result
-                    // short. A failed write to stderr is ignored, because it cannot be reported
-                    // anywhere.
-                    let warning = "warning: the result of a get exceeds the response size limit \
-                        and was truncated";
-                    writeln!(std::io::stderr(), "{warning}").ok();
-                }
+            (Operation::Read(scan), OperationResult::Read { items, .. }) => {
                 items.iter().flat_map(|item| line(item, values_of(scan), escaping)).collect()
             }
             (Operation::PutSequential { .. }, OperationResult::Created(key)) => {

@@ -2,6 +2,7 @@
 //! replica.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use protocol::{
@@ -62,8 +63,8 @@ impl<S: ReplySink> Dispatcher<S> {
         if let Err(error) = self.admit(is_sheddable(&request)) {
             return self.fail(pending, error);
         }
-        let valid = request.validate(&self.service.limits);
-        match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {
+        let (valid, level) = (request.validate(&self.service.limits), self.reachable_level());
+        match valid.and_then(|()| plan(request, level, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }
@@ -76,10 +77,17 @@ impl<S: ReplySink> Dispatcher<S> {
         append: Append,
     ) {
         let valid = self.admit(false).and_then(|()| append.validate(&self.service.limits));
-        match valid.and_then(|()| plan_append(append, &self.authorizer, &mut self.commands)) {
+        let level = self.reachable_level();
+        match valid.and_then(|()| plan_append(append, level, &self.authorizer, &mut self.commands))
+        {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }
+    }
+
+    /// Returns the highest feature level that the cluster may reach without an upgrade.
+    fn reachable_level(&self) -> u16 {
+        self.service.replica.signals.reachable_level.load(Ordering::Relaxed)
     }
 
     fn start_log(

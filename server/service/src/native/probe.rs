@@ -95,7 +95,7 @@ pub(crate) async fn serve(
 async fn write(service: &Service) -> Response {
     let mut command = BytesMut::new();
     let Ok(Plan::Write { room, wait, level, .. }) =
-        plan(request(), &Authorizer::default(), &mut command)
+        plan(request(), state::SUPPORTED_LEVEL, &Authorizer::default(), &mut command)
     else {
         unreachable!("the test write is a valid write")
     };

@@ -1,7 +1,7 @@
 //! The errors of reads, and of transactions whose results a read builds.
 
 use protocol::{
-    Certainty, Error, ErrorCode, LOG_CONSUMERS_MAX, TRANSACTION_KEYS_MAX,
+    Certainty, Error, ErrorCode, LOG_CONSUMERS_MAX, RANGE_PAGE_BYTES_MAX, TRANSACTION_KEYS_MAX,
     TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use state::{AbortReason, RevisionError};
@@ -121,6 +121,7 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
                 not an integer";
             return Error::not_done(ErrorCode::NotACounter, message);
         }
+        AbortReason::ReplyTooLarge => return reply_too_large(operation),
         AbortReason::TooManyKeys => {
             let message = format!(
                 "the transaction was aborted: its deletes and range conditions cover more than \
@@ -140,4 +141,15 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
     };
     let message = format!("operation {operation} (counted from 0) aborted the transaction: {why}");
     Error::not_done(code, message)
+}
+
+/// Returns the error for a transaction that writes, and whose read `operation` does not fit.
+fn reply_too_large(operation: u32) -> Error {
+    let message = format!(
+        "operation {operation} (counted from 0) aborted the transaction: the reads of a \
+         transaction that writes may return {RANGE_PAGE_BYTES_MAX} bytes and examine \
+         {TRANSACTION_KEYS_MAX} keys in all; read the range in pages, and write for each \
+         page only the keys that it returned"
+    );
+    Error::not_done(ErrorCode::TooLarge, message)
 }

@@ -11,7 +11,7 @@ use super::errors::explain;
 use super::kv::KvQuery;
 use super::log_page::UnfinishedPage;
 use super::page::MissingValues;
-use super::{Query, Step};
+use super::{Query, Step, TxnRecord};
 use crate::api::op_result::OpResult;
 use crate::api::znodes::ZnodeReply;
 
@@ -29,6 +29,8 @@ pub(super) enum Partial {
     Result(OpResult),
     /// A query that continues once it has the values.
     Kv(Box<KvQuery>),
+    /// A native transaction whose reads continue once they have the values.
+    Transaction(TxnRecord),
     /// A page of a log.
     Log(UnfinishedPage),
 }
@@ -53,6 +55,7 @@ impl Fetch {
     pub(crate) fn result_bytes(&self) -> usize {
         match &self.partial {
             Partial::Kv(query) => query.bytes(),
+            Partial::Transaction(record) => record.bytes(),
             Partial::Log(_) => self.bytes(),
             Partial::Result(_) => 0,
         }
@@ -81,6 +84,7 @@ impl Fetch {
         Ok(match self.partial {
             Partial::Result(result) => Step::Done(result),
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
+            Partial::Transaction(record) => Step::Unfinished(Query::Transaction(record)),
             Partial::Log(page) => Step::Done(page.finish()?),
         })
     }
@@ -88,9 +92,8 @@ impl Fetch {
     /// Returns the client's error for a failed fetch.
     pub(crate) fn explain(&self, error: Error) -> Error {
         match &self.partial {
-            Partial::Result(OpResult::Response(Response::Transaction { revision, .. })) => {
-                explain(Some(*revision), error)
-            }
+            Partial::Result(OpResult::Response(Response::Transaction { revision, .. }))
+            | Partial::Transaction(TxnRecord { revision, .. }) => explain(Some(*revision), error),
             // The reads have set their watches, so they must not be repeated.
             Partial::Result(OpResult::Znode(_)) => Error { certainty: Certainty::Done, ..error },
             Partial::Result(_) | Partial::Log(_) => error,
@@ -129,6 +132,7 @@ impl Partial {
             }
             Partial::Result(_) => unreachable!("only these results have values"),
             Partial::Kv(query) => query.for_each_new_value(visit),
+            Partial::Transaction(record) => record.for_each_value(visit),
             Partial::Log(it) => {
                 it.page.batches.iter_mut().for_each(|batch| visit(&mut batch.bytes));
             }
@@ -153,7 +157,7 @@ fn for_each_item(reply: &mut Response, visit: &mut dyn FnMut(&mut Item)) {
     }
 }
 
-fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnMut(&mut Item)) {
+pub(super) fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnMut(&mut Item)) {
     for result in results {
         match result {
             OperationResult::If { results, .. } => for_each_read(results, visit),

@@ -23,6 +23,20 @@ pub(super) struct Page {
     pub(super) cost: usize,
 }
 
+/// The contents of a page that a later step continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct PageSize {
+    entries: usize,
+    bytes: usize,
+    items: usize,
+}
+
+impl PageSize {
+    pub(super) fn bytes(self) -> usize {
+        self.bytes
+    }
+}
+
 /// A value that must be read from disk.
 #[derive(Debug)]
 struct Missing {
@@ -38,6 +52,15 @@ impl Page {
             Page { entries_left: 0, entries: 0, bytes: 0, items: 0, missing: Vec::new(), cost: 0 };
         page.limit(limit);
         page
+    }
+
+    /// Continues a page of an earlier step, with new limits on the disk reads and the cost.
+    pub(super) fn continuing(PageSize { entries, bytes, items }: PageSize) -> Page {
+        Page { entries, bytes, items, ..Page::new(0) }
+    }
+
+    pub(super) fn size(&self) -> PageSize {
+        PageSize { entries: self.entries, bytes: self.bytes, items: self.items }
     }
 
     /// Allows at most `limit` further entries; 0 means that only the size limit applies.

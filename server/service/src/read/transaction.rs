@@ -3,7 +3,7 @@
 //! The state records only that a transaction was applied, and which branch each `if` took. The
 //! replying node derives the other results. It takes delete counts and counter values from the
 //! changes in the transaction's revision. It evaluates each read on the state at that point of the
-//! transaction.
+//! transaction. That takes one step, unless the reads must be [whole](super::whole_reads).
 //!
 //! A [`ReadOnlyTxn`] gets the same outcome from [`State::evaluate`](state::State::evaluate) instead
 //! of from the log.
@@ -14,19 +14,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::ValueRequest;
 use protocol::{
-    ChangePosition, Error, IfNotLeader, Operation, OperationResult, Response, SEQUENTIAL_DIGITS,
-    Scan, record_key,
+    ChangePosition, Error, IfNotLeader, Operation, OperationResult, RangeItem, Response, Scan,
+    record_key,
 };
-use state::{ApplyBudget, ChangeRef, CommandRef, Outcome};
+use state::{ChangeRef, CommandRef, Outcome};
 
 use super::errors::{abort_error, revision_error};
-use super::page::Page;
+use super::fetch::{Fetch, Partial, for_each_read};
+use super::page::{Page, PageSize};
 use super::range::RangeEnd;
 use super::walker::{Evaluation, ResultBuilder, Walker};
-use super::{Reply, Step, View};
-
-/// Maximum encoded size of the fixed fields in the result of one transaction operation.
-const RESULT_BYTES: usize = 9;
+use super::whole_reads::{needs_whole_reads, results_bytes};
+use super::{Query, Reply, Step, Usage, View};
 
 /// An applied transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,6 +40,31 @@ pub struct TxnRecord {
     pub branches: u64,
     /// The position of the first record, if the request is an append.
     pub first_position: Option<u64>,
+    /// The part of the reply that earlier steps have built.
+    pub(crate) paused: Option<Box<Paused>>,
+}
+
+/// A reply between two steps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Paused {
+    walker: Walker<OperationResult>,
+    /// The results of the outermost operations that are complete.
+    results: Vec<OperationResult>,
+    progress: Progress,
+    size: PageSize,
+}
+
+/// How far the operations have been evaluated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Progress {
+    /// Number of the transaction's changes that have been matched to operations so far.
+    consumed: u64,
+    /// Number of sequential keys so far.
+    created: u64,
+    /// The items so far of the current read.
+    items: Vec<RangeItem>,
+    /// The key after which the current read continues.
+    last_key: Option<Vec<u8>>,
 }
 
 /// A transaction without writes and without a session, which needs no log entry.
@@ -91,10 +115,34 @@ impl TxnRecord {
                 changed: true,
                 branches: 0,
                 first_position,
+                paused: None,
             });
         }
         let Outcome::Transaction { revision, changed, branches } = outcome else { return None };
-        Some(TxnRecord { operations, revision, changed, branches, first_position: None })
+        Some(TxnRecord {
+            operations,
+            revision,
+            changed,
+            branches,
+            first_position: None,
+            paused: None,
+        })
+    }
+
+    /// Returns the size of the part of the reply that earlier steps have built, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.paused.as_ref().map_or(0, |paused| paused.size.bytes())
+    }
+
+    /// Visits the values of the items so far, in the order of the reply.
+    pub(super) fn for_each_value(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
+        let Some(Paused { walker, results, progress, .. }) = self.paused.as_deref_mut() else {
+            return;
+        };
+        for results in std::iter::once(results.as_mut_slice()).chain(walker.nested_results()) {
+            for_each_read(results, &mut |item| visit(&mut item.value));
+        }
+        progress.items.iter_mut().for_each(|it| visit(&mut it.item.value));
     }
 
     /// Returns an operation's result without looking at the transaction's changes. For a sequential
@@ -109,22 +157,15 @@ impl TxnRecord {
     }
 }
 
-/// Returns the maximum encoded size of the operations' results. Items returned by read operations
-/// are not counted.
-fn results_bytes(operations: &[Operation]) -> usize {
-    let bytes = |operation: &Operation| match operation {
-        Operation::If { then, otherwise, .. } => {
-            RESULT_BYTES + results_bytes(then).max(results_bytes(otherwise))
+impl Paused {
+    fn at_start(operations: &[Operation]) -> Paused {
+        Paused {
+            walker: Walker::new(),
+            results: Vec::with_capacity(operations.len()),
+            progress: Progress::default(),
+            size: PageSize::default(),
         }
-        Operation::PutSequential { prefix, .. } => RESULT_BYTES + prefix.len() + SEQUENTIAL_DIGITS,
-        Operation::Require(_)
-        | Operation::Put { .. }
-        | Operation::Delete(_)
-        | Operation::Add { .. }
-        | Operation::Advance { .. }
-        | Operation::Read(_) => RESULT_BYTES,
-    };
-    operations.iter().map(bytes).sum()
+    }
 }
 
 /// Builds a transaction's results by matching its operations to its changes.
@@ -132,11 +173,10 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     view: &'v View<'v>,
     record: &'v TxnRecord,
     changes: Peekable<I>,
-    /// Number of the transaction's changes that have been matched to operations so far.
-    consumed: u64,
-    /// Number of sequential keys so far.
-    created: u64,
-    /// The size and the cost of the reply. All reads of the transaction share one limit on each.
+    progress: Progress,
+    /// Whether a read that reaches a limit of this step continues in the next one.
+    may_pause: bool,
+    /// The size of the reply and the cost of the step. All reads share one limit on each.
     page: Page,
 }
 
@@ -145,13 +185,13 @@ impl View<'_> {
     pub(super) fn read_only(
         &self,
         transaction: Box<ReadOnlyTxn>,
-        budget: &mut ApplyBudget,
+        usage: &mut Usage,
     ) -> Result<Step<Reply>, Error> {
         let load = |it: &ValueRequest| {
             let value = (it.value_bytes, it.checksum);
             self.reader.with_recent(it.location, &it.key, value, Bytes::copy_from_slice)
         };
-        match self.state.evaluate(&transaction.encoded, load, budget) {
+        match self.state.evaluate(&transaction.encoded, load, &mut usage.budget) {
             None => Ok(Step::Done(Reply::NeedsLog(transaction))),
             Some(Outcome::TransactionUndone { operation, why, .. }) => {
                 Err(abort_error(operation, why))
@@ -159,16 +199,16 @@ impl View<'_> {
             Some(outcome) => {
                 let record = TxnRecord::of(transaction.operations, outcome);
                 let record = record.expect("a transaction commits or aborts");
-                Ok(self.transaction_results(&record, budget)?.map(Reply::of))
+                Ok(self.transaction_results(record, usage)?.map(Reply::of))
             }
         }
     }
 
-    /// Builds the result of each operation, in one step.
+    /// Runs one step of building the operations' results.
     pub(super) fn transaction_results(
         &self,
-        record: &TxnRecord,
-        budget: &mut ApplyBudget,
+        mut record: TxnRecord,
+        usage: &mut Usage,
     ) -> Result<Step<Response>, Error> {
         let revision = record.revision;
         let is_static = |operation: &Operation| {
@@ -185,21 +225,41 @@ impl View<'_> {
             let results = record.operations.iter().map(|it| record.static_result(it, &mut created));
             return Ok(Step::Done(Response::Transaction { revision, results: results.collect() }));
         }
-        let changes = record.changed.then(|| self.state.changes_after((revision - 1).into()));
+        let is_first_step = record.paused.is_none();
+        let Paused { mut walker, mut results, progress, size } =
+            record.paused.take().map_or_else(|| Paused::at_start(&record.operations), |it| *it);
+        let (consumed, mut page) = (progress.consumed, Page::continuing(size));
+        if is_first_step {
+            page.reserve(results_bytes(&record.operations));
+        }
+        let after = || ChangePosition { revision: revision - 1, changes: consumed };
+        let changes = record.changed.then(|| self.state.changes_after(after()));
         let changes = changes.transpose().map_err(|error| revision_error(&error))?;
         let changes =
             changes.into_iter().flatten().take_while(|change| change.revision == revision);
-        let (changes, mut page) = (changes.peekable(), Page::new(0));
-        page.reserve(results_bytes(&record.operations));
-        let mut builder =
-            TxnReplyBuilder { view: self, record, changes, consumed: 0, created: 0, page };
-        let (mut walker, mut results) =
-            (Walker::new(), Vec::with_capacity(record.operations.len()));
-        for operation in &*record.operations {
-            results.push(walker.walk(operation, &mut builder)?.expect("this builder never pauses"));
+        let mut builder = TxnReplyBuilder {
+            view: self,
+            record: &record,
+            changes: changes.peekable(),
+            progress,
+            may_pause: record.changed && needs_whole_reads(&record.operations),
+            page,
+        };
+        for operation in &record.operations[results.len()..] {
+            let Some(result) = walker.walk(operation, &mut builder)? else { break };
+            results.push(result);
         }
-        budget.spend(builder.page.cost as u64 + builder.consumed);
-        Ok(self.finish(builder.page, Response::Transaction { revision, results }))
+        let (progress, page) = builder.into_parts();
+        usage.budget.spend(page.cost as u64 + progress.consumed - consumed);
+        if results.len() == record.operations.len() {
+            return Ok(self.finish(page, Response::Transaction { revision, results }));
+        }
+        usage.pin = Some(revision - 1);
+        record.paused = Some(Box::new(Paused { walker, results, progress, size: page.size() }));
+        Ok(match page.into_missing(self.reader) {
+            None => Step::Unfinished(Query::Transaction(record)),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Transaction(record), missing)),
+        })
     }
 }
 
@@ -232,7 +292,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
             }
             Operation::PutSequential { .. } => {
                 self.next_change_if(|_| true);
-                self.record.static_result(operation, &mut self.created)
+                self.record.static_result(operation, &mut self.progress.created)
             }
             // Attribute all consecutive deletions in this range to this operation. A later delete
             // operation can remove a key in the range only after a put has recreated it.
@@ -246,7 +306,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
                 }
                 OperationResult::Deleted(deleted)
             }
-            Operation::Read(scan) => self.read(scan)?,
+            Operation::Read(scan) => return self.read(scan),
             Operation::If { .. } => {
                 return Ok(Evaluation::Branch(self.record.branches >> branch & 1 == 1));
             }
@@ -259,28 +319,50 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
 }
 
 impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
+    fn into_parts(self) -> (Progress, Page) {
+        (self.progress, self.page)
+    }
+
     /// Consumes the transaction's next put or delete if it matches the predicate.
     fn next_change_if(
         &mut self,
         predicate: impl Fn(&ChangeRef<'_>) -> bool,
     ) -> Option<ChangeRef<'v>> {
         let change = self.changes.next_if(|change| predicate(change))?;
-        self.consumed += 1;
+        self.progress.consumed += 1;
         Some(change)
     }
 
     /// Evaluates a read operation on the state as it was at that point of the transaction: after
     /// the changes consumed so far, and before the rest.
-    fn read(&mut self, scan: &Scan) -> Result<OperationResult, Error> {
+    fn read(&mut self, scan: &Scan) -> Result<Evaluation<OperationResult>, Error> {
         let (view, revision) = (self.view, self.record.revision);
         let at = if self.changes.peek().is_none() {
             ChangePosition::from(revision)
         } else {
-            ChangePosition { revision: revision - 1, changes: self.consumed }
+            ChangePosition { revision: revision - 1, changes: self.progress.consumed }
         };
         view.state.readable(at.revision).map_err(|error| revision_error(&error))?;
-        self.page.limit(scan.limit);
-        let (items, end) = view.read_items(scan, at, &mut self.page);
-        Ok(OperationResult::Read { items, more: end != RangeEnd::Exhausted })
+        let Progress { items, last_key, .. } = &mut self.progress;
+        let limit = if scan.limit == 0 { u64::MAX } else { scan.limit.into() };
+        self.page.allow(limit - items.len() as u64);
+        let rest = last_key.as_ref().map(|key| scan.after_page(0, key));
+        let (found, end) = view.read_items(rest.as_ref().unwrap_or(scan), at, &mut self.page);
+        let is_paused = self.may_pause
+            && match &end {
+                RangeEnd::Exhausted => false,
+                RangeEnd::Full => !self.page.may_read_more(),
+                RangeEnd::CostLimit(_) => true,
+            };
+        if is_paused {
+            let last_found = found.last().map(|it| it.key.to_vec());
+            let passed = if let RangeEnd::CostLimit(key) = end { Some(key) } else { last_found };
+            *last_key = passed.or(last_key.take());
+            items.extend(found);
+            return Ok(Evaluation::Paused);
+        }
+        *last_key = None;
+        let items = if items.is_empty() { found } else { items.drain(..).chain(found).collect() };
+        Ok(Evaluation::Result(OperationResult::Read { items, more: end != RangeEnd::Exhausted }))
     }
 }

@@ -67,6 +67,11 @@ impl<R> Walker<R> {
         self.walk_nested(operation, 0, builder)
     }
 
+    /// Iterates over the results so far of the unfinished branch operations, outermost first.
+    pub(super) fn nested_results(&mut self) -> impl Iterator<Item = &mut [R]> {
+        self.frames.iter_mut().map(|frame| frame.results.as_mut_slice())
+    }
+
     fn walk_nested<B: ResultBuilder<Result = R>>(
         &mut self,
         operation: &B::Operation,

@@ -316,7 +316,7 @@ impl Encoder {
     fn write_read(self, keys: &Keys, revision: u64, number: u32, writer: &mut OperationWriter) {
         if self.authorizes_reads || revision != 0 {
             with_bounds(keys, |start, end| {
-                writer.write(&Operation::CheckRead { start, end, revision, number });
+                writer.write(&Operation::CheckRead { start, end, revision, page: None, number });
             });
         }
     }

@@ -13,6 +13,8 @@ use crate::client::{Client, execute, put, transaction};
 use crate::kv::call;
 use crate::kv_model::{nested, range, write};
 
+mod whole;
+
 fn scan_of(range: &kv::Range) -> Scan {
     let kv::Range { revision, order, filter, .. } = *range;
     let (limit, keys_only) = (range.limit.try_into().unwrap(), range.content == Content::Keys);

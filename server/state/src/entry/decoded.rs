@@ -110,9 +110,13 @@ impl<'a> DecodedCommand<'a> {
     }
 
     /// Returns a nonzero fingerprint that distinguishes this request from others of its session. It
-    /// ignores what may differ in a retry: `lowest_unanswered`, the wait mode, and the positions of
-    /// records.
+    /// ignores what may differ in a retry: `lowest_unanswered`, the wait mode, the positions of
+    /// records, and the page checks that a rise of the feature level adds.
     pub(crate) fn fingerprint(&self) -> u32 {
+        if let Some(operations) = &self.operations().without_page_checks() {
+            let command = CommandRef::Transaction { operations };
+            return DecodedCommand { command, ..*self }.fingerprint();
+        }
         let mut number = [0; 16];
         let Parts { kind, variant, argument, key, appendix, .. } =
             Parts::of(&self.command, &mut number);

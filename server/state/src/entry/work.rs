@@ -96,7 +96,10 @@ impl<'a> Part<'a> {
                     Condition::Holds { .. } | Condition::Counter { .. } => None,
                 }
             }
-            Operation::LeaseCondition { start, end, .. } => Some(Part::Visit(start, end)),
+            Operation::LeaseCondition { start, end, .. }
+            | Operation::CheckRead { start, end, page: Some(_), .. } => {
+                Some(Part::Visit(start, end))
+            }
             Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                 Some(Part::Delete(DeleteSet::Range(start, end)))
             }

@@ -371,7 +371,13 @@ impl Clients {
                 3 => writer.write(&crate::Operation::DeleteUnlimited { start, end }),
                 4 => {
                     let revision = (self.revision + 1).saturating_sub(self.random.below(20));
-                    writer.write(&crate::Operation::CheckRead { start, end, revision, number });
+                    writer.write(&crate::Operation::CheckRead {
+                        start,
+                        end,
+                        revision,
+                        page: None,
+                        number,
+                    });
                 }
                 _ => {
                     let value = (!self.random.one_in(3)).then_some(&value[..]);

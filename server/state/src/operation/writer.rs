@@ -20,14 +20,7 @@ pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
 /// Requires: the request is valid.
 pub fn encode_appends(operations: &[protocol::Operation]) -> Bytes {
     let mut writer = OperationWriter::default();
-    for operation in operations {
-        if let protocol::Operation::PutSequential { prefix, value, life } = operation {
-            let (key, number) = (&joined(prefix, &[b'0'; SEQUENTIAL_DIGITS]), writer.next_number());
-            writer.write(&Operation::Append { key, value, life: *life, number });
-        } else {
-            writer.write_request(std::slice::from_ref(operation));
-        }
-    }
+    writer.write_appends(operations);
     writer.finish()
 }
 
@@ -37,12 +30,20 @@ pub struct OperationWriter {
     out: BytesMut,
     /// The position of the next operation in the client's request.
     number: u32,
+    /// The size of the reply without the items of its reads, if the reads get page checks.
+    reserved_bytes: Option<u32>,
 }
 
 impl OperationWriter {
+    /// Creates a writer that gives each native read a [`PageCheck`](super::PageCheck), instead of
+    /// omitting the read. `reserved_bytes` is the size of the reply without the items of its reads.
+    pub fn with_page_checks(reserved_bytes: usize) -> OperationWriter {
+        OperationWriter { reserved_bytes: Some(length_u32(reserved_bytes)), ..Self::default() }
+    }
+
     /// Appends the operations that `write` writes to `out`.
     pub(crate) fn append(out: &mut BytesMut, write: impl FnOnce(&mut OperationWriter)) {
-        let mut writer = OperationWriter { out: std::mem::take(out), number: 0 };
+        let mut writer = OperationWriter { out: std::mem::take(out), ..Self::default() };
         write(&mut writer);
         *out = writer.out;
     }
@@ -107,7 +108,21 @@ impl OperationWriter {
         length_u32(self.out.len() - start).into()
     }
 
-    pub(super) fn write_request(&mut self, operations: &[protocol::Operation]) {
+    /// Appends the operations of a [`protocol::Append`]; see [`encode_appends`].
+    pub fn write_appends(&mut self, operations: &[protocol::Operation]) {
+        for operation in operations {
+            if let protocol::Operation::PutSequential { prefix, value, life } = operation {
+                let (key, number) =
+                    (&joined(prefix, &[b'0'; SEQUENTIAL_DIGITS]), self.next_number());
+                self.write(&Operation::Append { key, value, life: *life, number });
+            } else {
+                self.write_request(std::slice::from_ref(operation));
+            }
+        }
+    }
+
+    /// Appends the operations of a native request; see [`encode_operations`].
+    pub fn write_request(&mut self, operations: &[protocol::Operation]) {
         for operation in operations {
             let number = self.next_number();
             match operation {
@@ -138,7 +153,11 @@ impl OperationWriter {
                 protocol::Operation::Advance { key, token } => {
                     self.write(&Operation::Advance { key, token: *token, number });
                 }
-                protocol::Operation::Read(_) => {}
+                protocol::Operation::Read(scan) => {
+                    if let Some(reserved_bytes) = self.reserved_bytes {
+                        self.write_page_check(scan, reserved_bytes, number);
+                    }
+                }
             }
         }
     }

@@ -15,7 +15,7 @@ use state::{
 };
 
 use crate::imports::import_commands;
-use crate::shorthands::{node_at, transaction};
+use crate::shorthands::{checked_transaction, node_at, transaction};
 use crate::tree_golden::tree_commands;
 
 pub(crate) fn check(name: &str, bytes: &[u8]) {
@@ -189,6 +189,20 @@ fn an_entry_that_compares_counters_keeps_its_bytes() {
     ];
     let transaction = transaction(&operations);
     check("entry_counters.bin", &entry(1_700_000_000_003, &[(Origin::NONE, transaction)]));
+}
+
+#[test]
+fn an_entry_with_page_checks_keeps_its_bytes() {
+    let filter = protocol::Filter {
+        create_revision_min: 1,
+        create_revision_max: 2,
+        mod_revision_min: 3,
+        mod_revision_max: 4,
+    };
+    let (order, scan) = (protocol::Order::Descending, protocol::Scan::new(KeyRange::from("x")));
+    let last = protocol::Scan { limit: 5, order, keys_only: true, filter, ..scan };
+    let transaction = checked_transaction(&[Operation::get("key"), Operation::Read(last)]);
+    check("entry_page_checks.bin", &entry(1_700_000_000_003, &[(Origin::NONE, transaction)]));
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub(crate) fn set<'a>(key: &'a str, value: Option<&'a str>, lease: Option<i64>) 
 }
 
 pub(crate) fn read_at(revision: u64) -> Operation<'static> {
-    Operation::CheckRead { start: b"a", end: Some(b"a\0"), revision, number: 1 }
+    Operation::CheckRead { start: b"a", end: Some(b"a\0"), revision, page: None, number: 1 }
 }
 
 pub(crate) fn grant(id: i64) -> Command {

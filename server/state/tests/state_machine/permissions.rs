@@ -344,7 +344,7 @@ fn range_commands(start: &str, end: Option<&str>) -> Vec<(Command, Verb)> {
         commands.extend(placed(operation).into_iter().map(|it| (transaction(&[it]), verb)));
     }
     let (start, end) = (start.as_bytes(), end.map(str::as_bytes));
-    let read = state::Operation::CheckRead { start, end, revision: 0, number: 0 };
+    let read = state::Operation::CheckRead { start, end, revision: 0, page: None, number: 0 };
     let delete = state::Operation::DeleteUnlimited { start, end };
     let condition = state::Operation::LeaseCondition { start, end, relation, lease: 0 };
     let mut writer = state::OperationWriter::default();

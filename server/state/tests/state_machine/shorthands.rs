@@ -1,7 +1,7 @@
 //! Shorthands for commands without a session.
 
 use state::fuzzing::harness::Node;
-use state::{AbortReason, Command, Origin, Outcome, encode_operations};
+use state::{AbortReason, Command, OperationWriter, Origin, Outcome, encode_operations};
 
 /// Returns an empty node at the feature level `level`.
 pub(crate) fn node_at(level: u16) -> Node {
@@ -16,6 +16,13 @@ pub(crate) fn execute(node: &mut Node, command: Command) -> Outcome {
 
 pub(crate) fn transaction(operations: &[protocol::Operation]) -> Command {
     Command::Transaction { operations: encode_operations(operations) }
+}
+
+/// Like [`transaction`], with a page check for each read.
+pub(crate) fn checked_transaction(operations: &[protocol::Operation]) -> Command {
+    let mut writer = OperationWriter::with_page_checks(100);
+    writer.write_request(operations);
+    Command::Transaction { operations: writer.finish() }
 }
 
 pub(crate) fn transact(node: &mut Node, operations: &[protocol::Operation]) -> Outcome {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use protocol::{
-    ChangePosition, Condition, KeyRange, Lifetime, Operation, Property, Relation,
+    ChangePosition, Condition, KeyRange, Lifetime, Operation, Property, Relation, Scan,
     TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use state::fuzzing::harness::*;
@@ -11,7 +11,9 @@ use state::{
     Origin, Outcome, Progress, RELEASE_0_2_LEVEL, Wait,
 };
 
-use crate::shorthands::{abort_reason, node_at, transact, transaction};
+use crate::shorthands::{
+    abort_reason, checked_transaction, execute, node_at, transact, transaction,
+};
 
 fn choose(condition: Condition, then: Operation, otherwise: Operation) -> Operation {
     Operation::If { conditions: vec![condition], then: vec![then], otherwise: vec![otherwise] }
@@ -408,4 +410,38 @@ fn counter_condition_needs_its_feature_level() {
         let index = older.state.applied_index() + 1;
         assert!(older.apply_payload(index, &payload, &mut Vec::new()).is_err());
     }
+}
+
+#[test]
+fn retry_is_recognized_after_the_feature_level_has_added_page_checks() {
+    let mut node = node_at(RELEASE_0_2_LEVEL - 1);
+    execute(&mut node, Command::SessionOpen { ttl_ms: 10_000, nonce: 1, label: bytes("") });
+    let read = || Operation::Read(Scan::new(KeyRange::all()));
+    let operations = [read(), choose(Condition::absent("a"), Operation::add("a", 1), read())];
+    let index = node.state.applied_index() + 1;
+    let early = entry(1, &[(from(1, 1), checked_transaction(&operations))]);
+    assert!(node.clone().apply_payload(index, &early, &mut Vec::new()).is_err());
+
+    let first = node.outcome(from(1, 1), transaction(&operations));
+    assert!(matches!(first, Outcome::Transaction { changed: true, .. }));
+    node.raise(RELEASE_0_2_LEVEL);
+    assert_eq!(node.outcome(from(1, 1), checked_transaction(&operations)), first);
+    let other = checked_transaction(&[read(), Operation::add("b", 1)]);
+    assert_eq!(node.outcome(from(1, 1), other), Outcome::SequenceReused);
+}
+
+#[test]
+fn page_checks_examine_a_limited_number_of_keys() {
+    let mut node = node_at(RELEASE_0_2_LEVEL);
+    let puts: Vec<_> = (0..1_000).map(|number| Operation::put(format!("k{number}"), "")).collect();
+    transact(&mut node, &puts);
+    let filter = protocol::Filter { mod_revision_max: 1, ..protocol::Filter::default() };
+    let nothing = Operation::Read(Scan { filter, ..Scan::new(KeyRange::prefix("k")) });
+    let mut operations =
+        vec![nothing.clone(); usize::try_from(TRANSACTION_KEYS_MAX).unwrap() / 1_000];
+    operations.push(Operation::put("a", ""));
+    assert_eq!(abort_reason(execute(&mut node, checked_transaction(&operations))), None);
+    operations.push(nothing);
+    let outcome = execute(&mut node, checked_transaction(&operations));
+    assert_eq!(abort_reason(outcome), Some(AbortReason::ReplyTooLarge));
 }

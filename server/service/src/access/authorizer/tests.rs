@@ -157,6 +157,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         for operations in transactions_with(Operation::Read(scan)) {
             let record = TxnRecord {
                 first_position: None,
+                paused: None,
                 operations: operations.into(),
                 revision: 1,
                 changed: true,
