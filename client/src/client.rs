@@ -299,7 +299,7 @@ impl Client {
         deleted(self.write(Request::Delete { origin: Origin::NONE, key: key.into() }).await?)
     }
 
-    /// Atomically deletes all keys in a range.
+    /// Atomically deletes all keys in a range. An [empty prefix](KeyRange::prefix) is refused.
     pub async fn delete_range(&self, range: KeyRange) -> Result<DeleteReply> {
         deleted(self.write(Request::DeleteRange { origin: Origin::NONE, range }).await?)
     }

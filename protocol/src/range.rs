@@ -4,6 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
 
+/// The start of the range of an empty prefix points here. That distinguishes the range from
+/// [`KeyRange::all`] without a further field, which would break programs that write the fields.
+static EMPTY_PREFIX: [u8; 1] = [0];
+
 /// The keys with `start <= key < end`, in byte order.
 ///
 /// The range is empty if `end` is not greater than `start`.
@@ -40,8 +44,14 @@ impl KeyRange {
     }
 
     /// Returns the range of all keys that start with `prefix`.
+    ///
+    /// An empty prefix covers all keys, but often comes from a missing input. A delete therefore
+    /// refuses it with [`BadRequest`](crate::ErrorCode::BadRequest), and accepts [`KeyRange::all`].
     pub fn prefix(prefix: impl Into<Bytes>) -> KeyRange {
         let start = prefix.into();
+        if start.is_empty() {
+            return KeyRange { start: Bytes::from_static(&EMPTY_PREFIX[..0]), end: None };
+        }
         let end = successor_of_prefix(&start);
         KeyRange { start, end }
     }
@@ -64,6 +74,11 @@ impl KeyRange {
     #[must_use]
     pub fn before(&self, key: &[u8]) -> KeyRange {
         KeyRange { start: self.start.clone(), end: Some(Bytes::copy_from_slice(key)) }
+    }
+
+    /// Returns whether [`KeyRange::prefix`] has made this range from an empty prefix.
+    pub(crate) fn is_empty_prefix(&self) -> bool {
+        self.end.is_none() && std::ptr::eq(self.start.as_ptr(), EMPTY_PREFIX.as_ptr())
     }
 
     pub(crate) fn encode_body(&self, out: &mut BytesMut) {

@@ -15,7 +15,7 @@ use crate::members::MemberChange;
 use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::transaction::{self, Operation};
-use crate::validate::{check_key, check_length, check_range, check_read_range, require};
+use crate::validate::{check_deleted_range, check_key, check_length, check_read_range, require};
 use crate::watch::Watch;
 use crate::{IfNotLeader, frame, kind};
 
@@ -505,7 +505,7 @@ impl Request {
             | Request::Get { key, .. }
             | Request::GetAt { key, .. }
             | Request::History { key, .. } => check_key(key, limits),
-            Request::DeleteRange { range, .. } => check_range(range, limits.key_bytes_max),
+            Request::DeleteRange { range, .. } => check_deleted_range(range, limits.key_bytes_max),
             Request::Range { range, .. } | Request::Count { range, .. } => {
                 check_read_range(range, limits)
             }

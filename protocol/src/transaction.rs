@@ -14,7 +14,7 @@ use crate::limits::{
 };
 use crate::range::KeyRange;
 use crate::scan::Scan;
-use crate::validate::{check_key, check_length, check_range, check_read_range, require};
+use crate::validate::{check_deleted_range, check_key, check_length, check_read_range, require};
 
 mod written;
 
@@ -82,7 +82,8 @@ pub enum Operation {
         token: u64,
     },
     /// Reads a key range, including the effects of earlier operations. The scan's revision must
-    /// be 0. All reads of a transaction share the size limit of one page.
+    /// be 0. All reads of a transaction share the size limit of one page. If a read without a limit
+    /// does not fit, a transaction that changes a key fails with [`ErrorCode::TooLarge`].
     Read(Scan),
 }
 
@@ -557,7 +558,9 @@ impl Operation {
                 check_length(what, value.len(), SEQUENTIAL_VALUE_BYTES_MAX)?;
                 life.validate()
             }
-            Operation::Delete(range) => check_range(range, limits.key_bytes_max.saturating_add(1)),
+            Operation::Delete(range) => {
+                check_deleted_range(range, limits.key_bytes_max.saturating_add(1))
+            }
             Operation::Read(scan) => {
                 require(scan.revision == 0, || {
                     "a read in a transaction cannot specify a revision".to_owned()

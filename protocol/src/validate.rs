@@ -29,7 +29,15 @@ pub(crate) fn check_read_range(range: &KeyRange, limits: &Limits) -> Result<(), 
     check_range(range, limits.key_bytes_max.saturating_add(1))
 }
 
-pub(crate) fn check_range(range: &KeyRange, bound_bytes_max: u32) -> Result<(), Error> {
+/// Validates the range of a delete.
+pub(crate) fn check_deleted_range(range: &KeyRange, bound_bytes_max: u32) -> Result<(), Error> {
+    require(!range.is_empty_prefix(), || {
+        "cannot delete an empty prefix; `KeyRange::all()` deletes all keys".to_owned()
+    })?;
+    check_range(range, bound_bytes_max)
+}
+
+fn check_range(range: &KeyRange, bound_bytes_max: u32) -> Result<(), Error> {
     check_length("the start of a range", range.start.len(), bound_bytes_max)?;
     let end_bytes = range.end.as_ref().map_or(0, Bytes::len);
     check_length("the end of a range", end_bytes, bound_bytes_max)

@@ -47,7 +47,7 @@ async fn keys_can_be_put_read_swapped_and_deleted() {
     assert_eq!(page.items[0].key, Bytes::from_static(b"b"));
     assert!(!page.more);
 
-    assert_eq!(client.delete_range(KeyRange::prefix("")).await.unwrap().deleted, 2);
+    assert_eq!(client.delete_range(KeyRange::all()).await.unwrap().deleted, 2);
     assert_eq!(client.delete("a").await.unwrap().deleted, 0);
     assert_eq!(client.get("a").await.unwrap().item, None);
 }

@@ -24,6 +24,7 @@ Examples:
   holdfast del city
   holdfast del --prefix user/     delete all keys with the prefix user/
   holdfast del --from a --to c    delete from a (inclusive) to c (exclusive)
+  holdfast del --from a --to-end  delete a and all later keys
   holdfast del --all              delete all keys";
 
 /// Delete a key or a range of keys
@@ -37,6 +38,9 @@ pub struct Args {
     key: Option<OsString>,
     #[command(flatten)]
     range: RangeArgs,
+    /// With --from, delete all later keys
+    #[arg(long, requires = "from", conflicts_with_all = ["key", "prefix", "to", "all"])]
+    to_end: bool,
     /// Delete all keys
     #[arg(long, conflicts_with_all = ["prefix", "from", "to"])]
     all: bool,
@@ -67,6 +71,11 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             failure.hint("nothing was deleted; give one key, or one non-empty prefix or range")
         },
     )?;
+    if args.range.has_only_start() && !args.to_end {
+        return Err(Failure::usage("--from needs the end of the range; nothing was deleted").hint(
+            "add --to B, or --to-end to delete all later keys; `holdfast del KEY` deletes one key",
+        ));
+    }
     let key = args.key.map(bytes_of);
     let reply = block_on(async {
         let client = args.connect.cluster()?.client;

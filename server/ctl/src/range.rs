@@ -1,11 +1,9 @@
 //! `holdfast range`: lists the keys of a range in order.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use client::Error;
 use protocol::{ErrorCode, KeyRange, Order, RangeItem, Request, Response, Scan};
 use serde_json::json;
 use support::json::{Values, item_json};
@@ -22,8 +20,8 @@ Reads keys in byte order and prints one line per key: the key, a tab and the val
 byte. On a terminal, control characters and invalid UTF-8 are escaped.
 
 All keys are read at one revision: the current revision when the command starts, or the one \
-given with --revision. Without --revision, if the starting revision is compacted during a long \
-scan, the command prints a warning and reads the remaining keys at the latest revision.";
+given with --revision. If that revision is compacted during a long scan, the command fails with \
+`compacted` (exit code 1).";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -38,6 +36,10 @@ Examples:
 
 /// The command that lists all keys. Error hints suggest this command.
 const EVERY_KEY: &str = "holdfast range";
+
+/// The hint for a listing that a compaction has interrupted.
+pub(crate) const INCOMPLETE_HINT: &str = "the output is incomplete; run the command again, and write its \
+    output to a file if its reader is slow";
 
 /// List a range of keys in order
 #[derive(Debug, clap::Args)]
@@ -126,6 +128,11 @@ impl RangeArgs {
         Ok(KeyRange { start, end: self.to.clone().map(bytes_of) })
     }
 
+    /// Whether `--from` was given without `--to`.
+    pub fn has_only_start(&self) -> bool {
+        self.from.is_some() && self.to.is_none()
+    }
+
     /// Whether `--prefix` was given without a value.
     pub fn has_bare_prefix(&self) -> bool {
         self.prefix.prefix == Some(None)
@@ -198,9 +205,7 @@ pub fn list(
     format: ListFormat,
 ) -> Result<Exit, Failure> {
     let values = if scan.keys_only { Values::Left } else { Values::Shown };
-    let is_fixed = scan.revision != 0;
-    let mut pages =
-        Pages { rest: Some(scan), left: limit, revision: 0, is_fixed, reads_latest: false };
+    let mut pages = Pages { rest: Some(scan), left: limit, revision: 0 };
     let escaping = Escaping::for_stdout();
     let line = |line: &mut Vec<u8>, RangeItem { key, item }: &RangeItem| {
         line.extend_from_slice(&escaping.field(key));
@@ -230,14 +235,8 @@ struct Pages {
     rest: Option<Scan>,
     /// The number of keys that `--limit` still allows.
     left: u64,
-    /// The revision at which the last page was read.
+    /// The revision at which the pages are read, or 0 before the first page.
     revision: u64,
-    /// Whether the user passed `--revision`.
-    is_fixed: bool,
-    /// Whether the scan has fallen back to reading each page at the latest revision. This happens
-    /// when the first page's revision is no longer available, or when the node is too old to read
-    /// at a revision.
-    reads_latest: bool,
 }
 
 impl Pages {
@@ -245,7 +244,11 @@ impl Pages {
     async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<RangeItem>>, Failure> {
         let Some(rest) = self.rest.clone().filter(|_| self.left > 0) else { return Ok(None) };
         let scan = Scan { limit: u32::try_from(self.left).unwrap_or(0), ..rest };
-        let response = self.read(cluster, &scan).await?;
+        let response = cluster.read(scan.consistency, Request::Scan(scan.clone())).await;
+        let response = response.map_err(|error| match Failure::from(error) {
+            failure if self.revision == 0 => failure,
+            failure => failure.hint_if(ErrorCode::Compacted, INCOMPLETE_HINT),
+        })?;
         let Response::Range { revision, items, more } = response else {
             return Err(unexpected(&response));
         };
@@ -254,37 +257,4 @@ impl Pages {
         self.rest = items.last().filter(|_| more).map(|last| scan.after_page(revision, &last.key));
         Ok(Some(items))
     }
-
-    async fn read(&mut self, cluster: &Cluster, scan: &Scan) -> Result<Response, Error> {
-        let newest = Scan { revision: 0, ..scan.clone() };
-        let scan = if self.reads_latest { &newest } else { scan };
-        let result = cluster.read(scan.consistency, Request::Scan(scan.clone())).await;
-        let Err(error) = result else { return result };
-        let is_too_old = error.code() == ErrorCode::UnsupportedVersion;
-        if self.is_fixed || !(is_too_old || is_revision_unavailable(&error)) {
-            return Err(error);
-        }
-        if !self.reads_latest && scan.revision != 0 {
-            // Warn the user that the listing now mixes revisions. A failed write to stderr is
-            // ignored, because it cannot be reported anywhere.
-            let note = "warning: the revision of the first page is no longer available; reading \
-                the remaining keys at the latest revision";
-            writeln!(std::io::stderr(), "{note}").ok();
-        }
-        self.reads_latest = true;
-        if !is_too_old {
-            return cluster.read(scan.consistency, Request::Scan(newest)).await;
-        }
-        if scan.order == Order::Descending {
-            return Err(error);
-        }
-        let Scan { consistency, range, limit, keys_only, .. } = newest;
-        cluster.read(consistency, Request::Range { consistency, range, limit, keys_only }).await
-    }
-}
-
-/// Whether `error` means that a past revision cannot be read. Either the revision was compacted, or
-/// the cluster's release is too old to retain history.
-fn is_revision_unavailable(error: &Error) -> bool {
-    matches!(error.code(), ErrorCode::Compacted | ErrorCode::UpgradePending)
 }

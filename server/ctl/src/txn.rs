@@ -47,7 +47,8 @@ is evaluated at its position in the list, and aborts the whole transaction if it
    {\"add\": {\"key\": \"jobs\", \"amount\": 1}},
    {\"del\": {\"from\": \"old/a\", \"to\": \"old/m\"}}]
 
-Select keys with `key`, `prefix`, `from` and `to`, or `\"all\": true`. A condition compares the \
+Select keys with `key`, `prefix`, `from` and `to`, or `\"all\": true`. A `del` with `from` \
+needs `to`, or `\"to_end\": true` for all later keys. A condition compares the \
 `value`, `version`, `create_revision` or `mod_revision` of every selected key. A condition tests \
 for equality unless you write {\"<\": …}, {\">\": …} or {\"!=\": …}. A `get` can filter by \
 minimum and maximum revision, for example with `mod_revision_min`. A `put` can set a TTL \
@@ -61,6 +62,9 @@ counter(\"stock\") > \"10\" in the first format.
 An `append` adds a record to a prefix, as `holdfast append` does: \
 {\"append\": {\"prefix\": \"orders/\", \"value\": \"paid\"}}. A transaction with an `append` \
 may have a `require`, but no `if` or `put_sequential`.
+
+All gets together return at most 1 MiB. If a get without a limit does not fit, the exit code is 1, \
+and nothing is changed.
 
 The exit code is 4 in two cases: a condition of a top-level `if` was false, so its else branch \
 ran (FAILURE, which is not an error); or a `require` was false, so nothing was changed.";

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
+use client::{ClientOptions, ErrorCode, KeyRange, Operation};
 use serde_json::json;
 
 use crate::support::{Node, dead_endpoint, run, run_with_input};
@@ -90,6 +91,51 @@ fn range_returns_keys_in_order_within_its_bounds() {
     assert_eq!(node.run(&["del", "--from", "b", "--to", "d"]).text(), "deleted 1\n");
     assert_eq!(node.run(&["del", "--all"]).text(), "deleted 1\n");
     node.run(&["del", "--all"]).expect(3, &[]);
+}
+
+/// Regression: a range with only a start deleted every later key.
+#[test]
+fn delete_without_an_end_must_name_that() {
+    let node = Node::start();
+    for key in ["a", "b", "c", "d"] {
+        node.put(key, "");
+    }
+    let txn = |range| {
+        run_with_input(&mut node.client(&["txn"]), json!({ "del": range }).to_string().as_bytes())
+    };
+    node.run(&["del", "--from", "b"]).expect(2, &["nothing was deleted", "--to-end"]);
+    for flags in [&["--to-end"][..], &["b", "--to-end"], &["--from", "b", "--to", "c", "--to-end"]]
+    {
+        run(node.client(&["del"]).args(flags)).expect(2, &[]);
+    }
+    for range in [
+        json!({ "from": "b" }),
+        json!({ "from_hex": "62" }),
+        json!({ "from": "b", "to_end": false }),
+        json!({ "from": "b", "to": "c", "to_end": true }),
+    ] {
+        txn(range).expect(2, &["to_end"]);
+    }
+    assert_eq!(node.text(&["count"]), "4\n");
+    assert_eq!(txn(json!({ "from": "d", "to_end": true })).expect(0, &[]).text(), "deleted 1\n");
+    assert_eq!(node.text(&["del", "--from", "b", "--to-end"]), "deleted 2\n");
+}
+
+/// Regression: the Rust client deleted every key for a prefix from an empty string.
+#[test]
+fn rust_client_reads_an_empty_prefix_but_does_not_delete_it() {
+    let node = Node::start();
+    node.put("a", "");
+    node.put("b", "");
+    node.with_client(ClientOptions::default(), async |client| {
+        let empty = KeyRange::prefix(String::new());
+        let direct = client.delete_range(empty.clone()).await.unwrap_err();
+        let nested = client.transaction([Operation::Delete(empty.clone())]).await.unwrap_err();
+        assert_eq!([direct.code(), nested.code()], [ErrorCode::BadRequest; 2]);
+        assert_eq!(client.count(0, empty).await.unwrap().count, 2);
+        assert_eq!(client.delete_range(KeyRange::from("b")).await.unwrap().deleted, 1);
+        assert_eq!(client.delete_range(KeyRange::all()).await.unwrap().deleted, 1);
+    });
 }
 
 #[test]

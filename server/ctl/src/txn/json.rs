@@ -64,10 +64,7 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
     } else if let Some(get) = fields.take("get") {
         Operation::Read(scan(&get)?)
     } else if let Some(delete) = fields.take("del") {
-        let mut fields = delete.fields()?;
-        let range = range(&mut fields)?;
-        fields.end()?;
-        Operation::Delete(range)
+        Operation::Delete(deleted_range(&delete)?)
     } else if let Some(add) = fields.take("add") {
         self::add(&add)?
     } else if let Some(put) = fields.take("append").or_else(|| fields.take("put_sequential")) {
@@ -98,6 +95,23 @@ fn put(input: &JsonValue<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifeti
     };
     fields.end()?;
     Ok((key, value.bytes(encoding)?, life))
+}
+
+/// Parses the range of a `del`, which has no end only if the input says so.
+fn deleted_range(input: &JsonValue<'_>) -> Result<KeyRange> {
+    let mut fields = input.fields()?;
+    let range = range(&mut fields)?;
+    let has_from = ["from", "from_hex"].iter().any(|name| input.value.get(name).is_some());
+    if has_from && range.end.is_none() {
+        let to_end = fields.take("to_end").map_or(Ok(false), |it| it.boolean())?;
+        if !to_end {
+            return Err(input.expected(
+                "a field `to`, `\"to_end\": true` to delete all later keys, or `key` for one key",
+            ));
+        }
+    }
+    fields.end()?;
+    Ok(range)
 }
 
 fn advance(input: &JsonValue<'_>) -> Result<Operation> {
