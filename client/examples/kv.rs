@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p holdfast-client --example kv -- 127.0.0.1:7400`
 
-use holdfast_client::{Client, ClientOptions, Expect, KeyRange};
+use holdfast_client::{Client, ClientOptions, Expect, KeyRange, Scan};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> holdfast_client::Result<()> {
@@ -24,15 +24,12 @@ async fn main() -> holdfast_client::Result<()> {
     let reply = client.compare_and_set("example/city", expect, Some("Bonn".into())).await?;
     eprintln!("swapped: {}", reply.swapped);
 
-    let mut range = KeyRange::prefix("example/");
-    loop {
-        let page = client.range(range.clone(), 100).await?;
+    // All pages are read at one revision.
+    let mut pages = client.pages(Scan::new(KeyRange::prefix("example/")));
+    while let Some(page) = pages.next().await? {
         for item in &page.items {
             eprintln!("{:?} = {:?}", item.key, item.item.value);
         }
-        match page.items.last() {
-            Some(last) if page.more => range = range.after(&last.key),
-            _ => return Ok(()),
-        }
     }
+    Ok(())
 }

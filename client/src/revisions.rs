@@ -1,8 +1,8 @@
 //! MVCC reads: past revisions, key history and compaction.
 //!
 //! These calls require protocol version 3. The client does not send them to an older node, and
-//! fails with [`ErrorCode::UnsupportedVersion`](crate::ErrorCode::UnsupportedVersion). They fail
-//! with [`ErrorCode::UpgradePending`](crate::ErrorCode::UpgradePending) while any member is older.
+//! fails with [`ErrorCode::UnsupportedVersion`]. They fail
+//! with [`ErrorCode::UpgradePending`] while any member is older.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -17,7 +17,9 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use protocol::{Consistency, KeyChange, KeyRange, Request, Response, Scan};
+use protocol::{
+    Consistency, ConsumerOffset, ErrorCode, KeyChange, KeyRange, Request, Response, Scan,
+};
 
 use crate::client::{Client, GetReply, KeptCall, RangePage, got, range_page, unexpected};
 use crate::{Error, Result};
@@ -48,8 +50,8 @@ pub struct HistoryPage {
 impl Client {
     /// Reads a key at a past revision; 0 means the latest revision.
     ///
-    /// Fails with [`Compacted`](crate::ErrorCode::Compacted) if the revision has been compacted, or
-    /// with [`FutureRevision`](crate::ErrorCode::FutureRevision) if it does not exist yet.
+    /// Fails with [`Compacted`](ErrorCode::Compacted) if the revision has been compacted, or
+    /// with [`FutureRevision`](ErrorCode::FutureRevision) if it does not exist yet.
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -124,7 +126,16 @@ impl Client {
 
     /// Compacts the history, discarding all revisions below `revision`. Returns the oldest revision
     /// that can still be read. This call is idempotent.
+    ///
+    /// Fails with [`ErrorCode::ConditionFailed`] if a [named reader](Client::readers), such as a
+    /// backup agent, still needs one of those revisions; see [`Client::force_compact`].
     pub async fn compact(&self, revision: u64) -> Result<u64> {
+        self.check_readers(revision).await?;
+        self.force_compact(revision).await
+    }
+
+    /// Like [`Client::compact`], but also discards the changes that named readers still need.
+    pub async fn force_compact(&self, revision: u64) -> Result<u64> {
         match self.call(Request::Compact { revision }).await? {
             Response::Compacted { revision } => Ok(revision),
             other => Err(unexpected(&other)),
@@ -135,7 +146,7 @@ impl Client {
     /// fencing tokens and session IDs are greater than `number`. Returns the store's revision.
     ///
     /// Use it before restoring data into a new cluster, so that clients never see a number reused.
-    /// This call is idempotent. It fails with [`NotEmpty`](crate::ErrorCode::NotEmpty) if the
+    /// This call is idempotent. It fails with [`NotEmpty`](ErrorCode::NotEmpty) if the
     /// cluster is not empty.
     pub async fn jump_ahead(&self, number: u64) -> Result<u64> {
         match self.call(Request::JumpAhead { number }).await? {
@@ -153,6 +164,44 @@ impl Client {
             }
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Fails if a named reader needs a retained revision below `revision`.
+    async fn check_readers(&self, revision: u64) -> Result<()> {
+        let mut readers = match self.readers().await {
+            // The compaction is refused too, with a more exact message.
+            Err(error)
+                if matches!(
+                    error.code(),
+                    ErrorCode::PermissionDenied | ErrorCode::UpgradePending
+                ) =>
+            {
+                return Ok(());
+            }
+            readers => readers?,
+        };
+        // Revision 1 is the empty store, and has no changes.
+        let next = |reader: &ConsumerOffset| reader.revision.saturating_add(1).max(2);
+        readers.retain(|reader| next(reader) < revision);
+        if readers.is_empty() {
+            return Ok(());
+        }
+        // A reader whose next revision is gone must start again in any case.
+        let oldest = match self.call(Request::Figures).await? {
+            Response::Figures(figures) => {
+                figures.iter().find(|it| it.name == "feed_revision").map_or(0, |it| it.value)
+            }
+            other => return Err(unexpected(&other)),
+        };
+        let behind = readers.iter().filter(|reader| next(reader) >= oldest);
+        let Some(slowest) = behind.min_by_key(|reader| reader.revision) else { return Ok(()) };
+        let message = format!(
+            "the reader `{}` still needs the changes from revision {1} on; compact at most to \
+             revision {1}, or force the compaction",
+            slowest.name.escape_ascii(),
+            next(slowest)
+        );
+        Err(protocol::Error::not_done(ErrorCode::ConditionFailed, message).into())
     }
 }
 

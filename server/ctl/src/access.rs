@@ -9,7 +9,7 @@ pub mod user;
 use std::io::Write;
 
 use bytes::Bytes;
-use client::{Client, Condition, ErrorCode, Expiry, KeyRange, Operation, RangeItem};
+use client::{Client, Condition, ErrorCode, Expiry, KeyRange, Operation, RangeItem, Scan};
 use serde_json::Value;
 use state::{ADMIN_ROLE, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, is_valid_name};
 
@@ -36,18 +36,14 @@ struct Token {
 
 impl Records {
     async fn read(client: &Client) -> Result<Records, Failure> {
-        let (mut range, mut items) = (KeyRange::from(RESERVED_KEYS), Vec::new());
-        loop {
-            let page = client.range_keys(range.clone(), 0).await.map_err(Failure::from);
-            let mut page =
-                page.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, READ_PERMISSION_HINT))?;
-            let last = page.items.last().map(|item| item.key.clone());
-            items.append(&mut page.items);
-            match last.filter(|_| page.more) {
-                Some(last) => range = range.after(&last),
-                None => return Ok(Records(items)),
-            }
+        let scan = Scan { keys_only: true, ..Scan::new(KeyRange::from(RESERVED_KEYS)) };
+        let (mut pages, mut items) = (client.pages(scan), Vec::new());
+        let failure =
+            |error| Failure::from(error).hint_if(ErrorCode::PermissionDenied, READ_PERMISSION_HINT);
+        while let Some(page) = pages.next().await.map_err(failure)? {
+            items.extend(page.items);
         }
+        Ok(Records(items))
     }
 
     fn iter(&self) -> impl Iterator<Item = Record<'_>> {

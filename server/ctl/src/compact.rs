@@ -1,24 +1,29 @@
 //! `holdfast compact`: discards the MVCC history before a revision.
 
 use client::Client;
-use protocol::{ConsumerOffset, Request, Response};
+use protocol::{ErrorCode, Request, Response};
 use serde_json::json;
 
-use crate::connect::{ConnectArgs, block_on, escaped, revision_arg};
+use crate::connect::{ConnectArgs, block_on, revision_arg};
 use crate::outcome::{Exit, Failure};
-use crate::output::{Format, Output, OutputArgs, notice};
+use crate::output::{Format, Output, OutputArgs};
 
 /// The prefix of the reader names of backup agents.
 pub const BACKUP_READERS: &str = "holdfast/backup/";
 
 const LONG_ABOUT: &str = "\
 Discards the MVCC history before a revision to free its space, and prints the oldest revision \
-that is still readable. If watches can start at an older one, it prints that too. The current value of every key is kept. Compaction is idempotent, so it \
-is safe to retry.
+that is still readable. If watches can start at an older one, it prints that too. The current \
+value of every key is kept. Compaction is idempotent, so it is safe to retry.
 
-Unlike automatic compaction, this command does not wait for backup agents or other named \
-readers. It warns if it discards revisions that one of them still needs. To avoid that, compact \
-at most one revision past the lowest position in `holdfast tail --readers`.";
+The command fails with exit code 4, and discards nothing, if a backup agent or another named \
+reader still needs one of those revisions. With --force, such a reader fails with `compacted`, and \
+an agent's archive has a gap until its next base.";
+
+const READER_HINT: &str = "\
+`holdfast tail --readers` shows the readers, where those of backup agents start with \
+`holdfast/backup/`; wait for the reader, remove it with `holdfast tail --forget NAME`, or add \
+--force to discard its changes";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -32,6 +37,9 @@ pub struct Args {
     /// The oldest revision to keep
     #[arg(value_name = "REVISION", value_parser = revision_arg)]
     revision: u64,
+    /// Also discard changes that a backup agent or a named reader still needs
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -40,26 +48,18 @@ pub struct Args {
 
 /// Runs `holdfast compact`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let (readers, revision, feed_revision) = block_on(async {
+    let (revision, feed_revision) = block_on(async {
         let client = args.connect.cluster()?.client;
-        // The compaction frees space, so it must not depend on the success of the read.
-        let (readers, revision) =
-            tokio::join!(biased; client.readers(), client.compact(args.revision));
-        let revision = revision?;
+        let revision = if args.force {
+            client.force_compact(args.revision).await?
+        } else {
+            let compacted = client.compact(args.revision).await.map_err(Failure::from);
+            compacted.map_err(|it| it.hint_if(ErrorCode::ConditionFailed, READER_HINT))?
+        };
         // The node that reports the statistic may not have applied the compaction yet.
         let feed_revision = oldest_watch_revision(&client).await.unwrap_or(revision);
-        Ok((readers, revision, feed_revision.max(args.revision).min(revision)))
+        Ok((revision, feed_revision.max(args.revision).min(revision)))
     })?;
-    match readers {
-        Ok(readers) => {
-            for warning in readers.iter().filter_map(|it| loss_warning(it, args.revision)) {
-                notice(&warning);
-            }
-        }
-        Err(error) => notice(&format!(
-            "warning: cannot check whether a backup agent needed the discarded history: {error}"
-        )),
-    }
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain if feed_revision < revision => output.line(&format!(
@@ -77,24 +77,4 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 async fn oldest_watch_revision(client: &Client) -> Option<u64> {
     let Ok(Response::Figures(figures)) = client.call(Request::Figures).await else { return None };
     figures.iter().find(|figure| figure.name == "feed_revision").map(|figure| figure.value)
-}
-
-/// Describes what `reader` loses when the changes before revision `oldest` are discarded.
-fn loss_warning(reader: &ConsumerOffset, oldest: u64) -> Option<String> {
-    // Revision 1 is the empty store, and has no changes.
-    let (first, last) = (reader.revision.saturating_add(1).max(2), oldest - 1);
-    let revisions = match last.checked_sub(first)? {
-        0 => format!("revision {first}"),
-        _ => format!("revisions {first} to {last}"),
-    };
-    let name = escaped(&reader.name);
-    Some(if name.starts_with(BACKUP_READERS) {
-        format!(
-            "warning: discarded {revisions}, which the backup agent `{name}` has not archived \
-             yet; unless it has already read that far, its archive has a gap until its next base \
-             (see `holdfast backup list URL`)"
-        )
-    } else {
-        format!("warning: discarded {revisions}, which the reader `{name}` has not consumed yet")
-    })
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use protocol::{Consistency, KeyChange, Request, Response};
+use protocol::{Consistency, ErrorCode, KeyChange, Request, Response};
 use serde_json::{Map, Value, json};
 use support::json::Values;
 use support::json::insert_bytes;
@@ -15,6 +15,7 @@ use crate::connect::{
 use crate::events::verb;
 use crate::outcome::{Exit, Failure};
 use crate::output::{ListOutputArgs, Listing};
+use crate::range::INCOMPLETE_HINT;
 use crate::table::cell;
 
 const HEADINGS: [&str; 3] = ["REVISION", "CHANGE", "VALUE"];
@@ -117,7 +118,7 @@ struct Pages {
     before: u64,
     /// The number of changes that `--limit` still allows.
     left: u64,
-    /// The store revision at which the last page was read.
+    /// The store revision at which the first page was read.
     revision: u64,
     compacted: u64,
     /// Whether older changes remain.
@@ -137,7 +138,16 @@ impl Pages {
         let Response::History { revision, compacted, changes, more } = response else {
             return Err(unexpected(&response));
         };
-        (self.revision, self.compacted) = (revision, compacted);
+        if before == 0 {
+            self.revision = revision;
+        } else if compacted >= before && compacted > self.compacted {
+            let message = format!(
+                "the changes before revision {before} were compacted while they were being listed"
+            );
+            let error = protocol::Error::not_done(ErrorCode::Compacted, message);
+            return Err(Failure::from(client::Error::from(error)).hint(INCOMPLETE_HINT));
+        }
+        self.compacted = compacted;
         self.left = self.left.saturating_sub(u64::try_from(changes.len()).unwrap_or(u64::MAX));
         self.before = changes.last().map_or(before, |last| last.revision);
         self.more = more && !changes.is_empty();

@@ -89,7 +89,7 @@ fn agent_lets_an_import_fill_an_empty_cluster_and_reports_lost_history() {
     agent.process.signal(Signal::STOP);
     let lost = node.put("city", "Bonn").to_string();
     let newest = node.put("city", "Ulm");
-    node.run(&["compact", &newest.to_string()]).expect(0, &[]);
+    node.run(&["compact", "--force", &newest.to_string()]).expect(0, &[]);
     agent.process.signal(Signal::CONT);
     agent.wait_for(newest);
     assert_eq!([agent.metric("gaps"), agent.metric("history_losses_total")], [Some(1); 2]);

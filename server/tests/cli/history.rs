@@ -1,10 +1,12 @@
 //! Tests of reads at past revisions, `history` and `compact` against a single-node cluster.
 
-use client::{ClientOptions, KeyRange, Watch};
+use std::io::Read;
+
+use client::{ClientOptions, ErrorCode, KeyRange, Watch};
 use kit::wait;
 use serde_json::json;
 
-use crate::support::Node;
+use crate::support::{Node, Process, run_with_input};
 
 #[test]
 fn keys_are_read_and_counted_at_past_revisions() {
@@ -33,21 +35,46 @@ fn history_lists_the_newest_change_first() {
     node.run(&["history", "village"]).expect(3, &["key `village` does not exist"]);
 }
 
-/// Regression test: `compact` left a gap in the archive of a healthy agent without a warning.
+/// Regression: `compact` left a gap in the archive of a backup agent, and warned only afterwards.
 #[test]
-fn compaction_warns_if_it_discards_changes_that_a_reader_needs() {
+fn compaction_that_discards_changes_of_a_reader_must_be_forced() {
     let node = Node::with_history();
     for (reader, position) in [("holdfast/backup/0a", "2"), ("search", "3")] {
         node.run(&["tail", "--as", reader, "--from", position, "--limit", "1"]).expect(0, &[]);
     }
     assert_eq!(node.run(&["compact", "3"]).expect(0, &[]).stderr, "");
-    let agent = "warning: discarded revision 3, which the backup agent `holdfast/backup/0a`";
-    let first = node.run(&["compact", "4"]).expect(0, &[agent, "gap"]);
-    assert!(first.text() == "revision 4\n" && !first.stderr.contains("search"), "{first:?}");
-    node.run(&["compact", "5"]).expect(
-        0,
-        &["revisions 3 to 4, which the backup", "revision 4, which the reader `search`"],
-    );
+    let agent = "`holdfast/backup/0a` still needs the changes from revision 3";
+    node.run(&["compact", "5"]).expect(4, &[agent, "--force"]);
+    let refused =
+        node.with_client(ClientOptions::default(), async |client| client.compact(4).await);
+    assert_eq!(refused.unwrap_err().code(), ErrorCode::ConditionFailed);
+    assert_eq!(node.text(&["get", "city", "--revision", "3"]), "Berlin\n");
+
+    assert_eq!(node.text(&["compact", "4", "--force"]), "revision 4\n");
+    // The agent has nothing more to lose, but the other reader has.
+    node.run(&["compact", "4"]).expect(0, &[]);
+    node.run(&["compact", "5"]).expect(4, &["`search`"]);
+    node.run(&["tail", "--forget", "search"]).expect(0, &[]);
+    node.run(&["compact", "5"]).expect(0, &[]);
+}
+
+/// Regression: after a compaction between two pages, `range` went on at the latest revision and
+/// `history` ended early, both with exit code 0.
+#[test]
+fn listing_fails_if_a_compaction_overtakes_it() {
+    let node = Node::start();
+    for command in [&["range"][..], &["get", "--prefix", "k"], &["history", "k1"]] {
+        // Each value takes a page of its own, and is larger than the pipe.
+        for key in ["k1", "k1", "k2"] {
+            run_with_input(&mut node.client(&["put", key, "-"]), &vec![b'v'; 700_000])
+                .expect(0, &[]);
+        }
+        let mut listing = Process::piped(&mut node.client(command));
+        listing.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        node.run(&["compact", &node.put("k2", "newer").to_string()]).expect(0, &[]);
+        let ended = listing.finish().expect(1, &["(compacted", "the output is incomplete"]);
+        assert!(!ended.text().contains("newer"));
+    }
 }
 
 #[test]

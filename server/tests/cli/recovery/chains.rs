@@ -221,7 +221,7 @@ impl Chain {
         self.archive();
         self.agent.take().unwrap().stop();
         let (lost, kept) = (self.write(), self.write());
-        self.node.run(&["compact", &kept.to_string()]).expect(0, &[]);
+        self.node.run(&["compact", "--force", &kept.to_string()]).expect(0, &[]);
         self.cluster().archived_from = None;
         self.archive();
         let id = self.cluster().id.clone();
