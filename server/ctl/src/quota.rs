@@ -23,7 +23,8 @@ const AFTER_HELP: &str = "\
 Examples:
   holdfast quota set --prefix tenant-a/ --keys 100000 --bytes 1GiB
   holdfast quota set --znode /kafka --bytes 256MiB
-  holdfast quota list                         show the limits and the usage
+  holdfast quota set --prefix tenant-a/ --keys none   remove one limit, and keep the other
+  holdfast quota list                                 show the limits and the usage
   holdfast quota remove --prefix tenant-a/";
 
 const HEADINGS: [&str; 6] = ["SCOPE", "NAME", "KEYS", "BYTES", "USED", "ID"];
@@ -38,7 +39,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Create a quota, or replace both of its limits
+    /// Create a quota, or change the given limits of one
     Set(SetArgs),
     /// List the quotas with their usage
     List(ListArgs),
@@ -60,13 +61,17 @@ struct ScopeArgs {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct LimitArgs {
-    /// The maximum number of keys or znodes [default: unlimited]
-    #[arg(long, value_name = "N")]
-    keys: Option<u64>,
-    /// The maximum size, such as 512MiB [default: unlimited]
+    /// The maximum number of keys or znodes; `none` removes the limit [default: unchanged]
+    #[arg(long, value_name = "N", value_parser = keys_arg)]
+    keys: Option<Limit>,
+    /// The maximum size, such as 512MiB; `none` removes the limit [default: unchanged]
     #[arg(long, value_name = "SIZE", value_parser = size_arg)]
-    bytes: Option<u64>,
+    bytes: Option<Limit>,
 }
+
+/// The value of a flag for one limit; `None` is unlimited.
+#[derive(Clone, Copy, Debug)]
+struct Limit(Option<u64>);
 
 #[derive(Debug, clap::Args)]
 struct SetArgs {
@@ -132,9 +137,16 @@ pub(crate) fn table<'a>(quotas: impl IntoIterator<Item = &'a QuotaStatus>) -> St
 }
 
 async fn set(args: &SetArgs) -> Result<(), Failure> {
-    let (scope, LimitArgs { keys, bytes }) = (args.scope.to_scope()?, &args.limits);
-    let mut client = connect(&args.connect)?;
-    client.set_quota(Quota { scope: scope.clone(), keys_max: *keys, bytes_max: *bytes }).await?;
+    let (scope, mut client) = (args.scope.to_scope()?, connect(&args.connect)?);
+    let current = find(&mut client, &scope).await?.map(|status| status.quota);
+    let (keys, bytes) = current.map_or((None, None), |it| (it.keys_max, it.bytes_max));
+    let keys = args.limits.keys.map_or(keys, |limit| limit.0);
+    let bytes = args.limits.bytes.map_or(bytes, |limit| limit.0);
+    if keys.is_none() && bytes.is_none() {
+        return Err(Failure::usage(format!("the quota on {scope} would have no limit"))
+            .hint("`holdfast quota remove` removes a quota"));
+    }
+    client.set_quota(Quota { scope: scope.clone(), keys_max: keys, bytes_max: bytes }).await?;
     crate::steps::record(format!("the quota on {scope} was set"));
     let Some(status) = find(&mut client, &scope).await? else {
         return Err(Failure::failed(format!("another client has removed the quota on {scope}")));
@@ -195,6 +207,15 @@ impl ScopeArgs {
     }
 }
 
-fn size_arg(text: &str) -> Result<u64, String> {
-    parse_bytes(text).map_err(|expected| format!("expected {expected}"))
+fn keys_arg(text: &str) -> Result<Limit, String> {
+    limit_arg(text, |text| text.parse().map_err(|_| "a number of keys".to_owned()))
+}
+
+fn size_arg(text: &str) -> Result<Limit, String> {
+    limit_arg(text, parse_bytes)
+}
+
+fn limit_arg(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
+    let max = (text != "none").then(|| parse(text)).transpose();
+    max.map(Limit).map_err(|allowed| format!("expected `none` or {allowed}"))
 }

@@ -48,6 +48,22 @@ fn quota_is_set_enforced_monitored_and_removed() {
     assert_line(&log, &["audit", "removed the quota on prefix `tenant/`"]);
 }
 
+/// Regression: `quota set --keys` removed the limit on bytes, and the reverse.
+#[test]
+fn omitted_limit_is_kept_and_none_removes_one() {
+    let node = Node::start();
+    let set = |flags: &str, code| {
+        node.run(&words(&format!("quota set --prefix t/ {flags}"))).expect(code, &[]);
+        quotas(&node)[0].as_array().unwrap()[2..4].to_vec()
+    };
+    assert_eq!(set("--bytes 7", 0), [json!(null), json!(7)]);
+    assert_eq!(set("--keys 0", 0), [json!(0), json!(7)]);
+    assert_eq!(set("--bytes 9", 0), [json!(0), json!(9)]);
+    assert_eq!(set("--keys none", 0), [json!(null), json!(9)]);
+    assert_eq!(set("--bytes none", 2), [json!(null), json!(9)]);
+    assert_eq!(set("--keys 3 --bytes none", 0), [json!(3), json!(null)]);
+}
+
 #[test]
 fn only_an_administrator_sees_quotas_and_clients() {
     let (node, admin) = Node::listening(Port::Admin, &[]);
