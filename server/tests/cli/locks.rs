@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::lock::SHORT_TTL;
 use crate::rejections::send_raw;
-use crate::support::{Node, Process};
+use crate::support::{Node, Process, login, words};
 
 /// Starts `holdfast lock` with the given arguments in the background.
 fn lock(node: &Node, names: &[&str]) -> Process {
@@ -62,6 +62,25 @@ fn holders_waiters_and_blocking_locks_are_shown() {
     node.run(&["locks", "release", "a", "--token", &token_a]).expect(4, &[&token_both]);
     drop(a);
     node.run(&["lock", "b", "--try", "--", "true"]).expect(4, &[]);
+}
+
+/// Regression: without the permission to list all locks, the command first printed nothing, and
+/// later omitted the blocking locks with exit code 0.
+#[test]
+fn explanation_without_the_blocking_locks_is_printed_and_fails() {
+    let node = Node::start();
+    node.add_root();
+    node.run_as("root", &words("role grant app read,write --locks --name a")).expect(0, &[]);
+    node.add_user("ann", "app");
+    let why = || node.run_as("ann", &words("locks why a"));
+    let lock = || Process::piped(&mut node.client(&[&login("ann")[..], &["lock", "a"]].concat()));
+    let mut holder = lock();
+    holder.read_line();
+    why().expect(0, &[]);
+    let _waiter = lock();
+    let partial =
+        wait::until_some("the waiter", || Some(why()).filter(|it| it.text().contains("waiting: ")));
+    partial.expect(1, &["cannot show which other locks", "permission_denied"]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::Pages;
 use super::claims::{closed, describe, holders, more, owner, waiters};
 use crate::connect::escaped;
 use crate::outcome::Failure;
-use crate::output::{Format, Output, notice};
+use crate::output::{Format, Output};
 
 /// A second lock that blocks a waiter which requested several locks together, with the reason why
 /// that lock is unavailable.
@@ -31,35 +31,32 @@ pub(super) async fn explain(
     lock: LockStatus,
     format: Format,
 ) -> Result<(), Failure> {
-    let obstacles = obstacles_elsewhere(client, &lock).await;
+    let mut obstacles: Obstacles = waiters(&lock).map(|claim| (id(claim), Vec::new())).collect();
+    let found = add_obstacles(client, &lock, &mut obstacles).await;
     let mut output = Output::stdout();
     match format {
         Format::Plain => output.write(text(&lock, &obstacles).as_bytes())?,
         Format::Json => output.json(&json(&lock, &obstacles))?,
     };
-    Ok(())
+    found.map_err(|failure| {
+        let message =
+            format!("cannot show which other locks block the waiters: {}", failure.message);
+        Failure { message, ..failure }
+    })
 }
 
-/// For each waiter of `lock`, finds the other locks that block that waiter. The result may be
-/// incomplete if a read fails. This scans all locks, because the server does not report which other
-/// locks a waiter requested.
-async fn obstacles_elsewhere(client: &Client, lock: &LockStatus) -> Obstacles {
-    let mut obstacles: Obstacles = waiters(lock).map(|claim| (id(claim), Vec::new())).collect();
+/// For each waiter of `lock`, finds the other locks that block that waiter. This scans all locks,
+/// because the server does not report which other locks a waiter requested.
+async fn add_obstacles(
+    client: &Client,
+    lock: &LockStatus,
+    obstacles: &mut Obstacles,
+) -> Result<(), Failure> {
     if obstacles.is_empty() {
-        return obstacles;
+        return Ok(());
     }
     let mut pages = Pages::of(client.clone(), KeyRange::all());
-    loop {
-        let locks = match pages.next().await {
-            Ok(Some(locks)) => locks,
-            Ok(None) => return obstacles,
-            Err(Failure { message, .. }) => {
-                notice(&format!(
-                    "warning: {message}; cannot show which other locks block the waiters"
-                ));
-                return obstacles;
-            }
-        };
+    while let Some(locks) = pages.next().await? {
         for other in locks.iter().filter(|other| other.name != lock.name) {
             for claim in waiters(other) {
                 if let Some(of_claim) = obstacles.get_mut(&id(claim))
@@ -70,6 +67,7 @@ async fn obstacles_elsewhere(client: &Client, lock: &LockStatus) -> Obstacles {
             }
         }
     }
+    Ok(())
 }
 
 fn id(claim: &LockClaimant) -> (u64, u64) {
@@ -132,13 +130,7 @@ fn json(lock: &LockStatus, obstacles: &Obstacles) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-    use std::time::Duration;
-
-    use client::ClientOptions;
-
     use super::*;
-    use crate::connect::block_on;
 
     fn claim(session: u64, token: u64, mode: LockMode) -> LockClaimant {
         let label = Bytes::from_static(b"x");
@@ -149,21 +141,6 @@ mod tests {
         let count = |is_held| claims.iter().filter(|claim| (claim.token != 0) == is_held).count();
         let [holders, waiters] = [true, false].map(|held| u32::try_from(count(held)).unwrap());
         LockStatus { name: Bytes::from_static(b"l"), closed_until_ms: 0, holders, waiters, claims }
-    }
-
-    /// Regression test: the command printed nothing when one of the other locks could not be read.
-    #[test]
-    fn lock_is_explained_even_if_other_locks_are_unreadable() {
-        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let endpoint = silent.local_addr().unwrap().to_string();
-        let lock = lock(vec![claim(1, 7, LockMode::Exclusive), claim(2, 0, LockMode::Exclusive)]);
-        let obstacles = block_on(async {
-            let client = Client::connect(&[endpoint], ClientOptions::default())?;
-            let client = client.with_timeout(Duration::from_millis(50));
-            Ok(obstacles_elsewhere(&client, &lock).await)
-        });
-        let text = text(&lock, &obstacles.unwrap());
-        assert_eq!(text, "held by session 1 (x), token 7\nwaiting: session 2 (x)\n");
     }
 
     #[test]
