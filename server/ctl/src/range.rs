@@ -16,8 +16,9 @@ use crate::output::{Escaping, ListFormat, ListOutputArgs, Listing};
 use crate::table::item_row;
 
 const LONG_ABOUT: &str = "\
-Reads keys in byte order and prints one line per key: the key, a tab and the value, byte for \
-byte. On a terminal, control characters and invalid UTF-8 are escaped.
+Reads keys in byte order and prints one line per key: the key, a tab and the value. A key or value \
+with a line break is escaped, as are all control characters and invalid UTF-8 on a terminal. \
+`-o json` carries any bytes.
 
 All keys are read at one revision: the current revision when the command starts, or the one \
 given with --revision. If that revision is compacted during a long scan, the command fails with \
