@@ -78,6 +78,7 @@ func goldenRequests() map[string]request {
 		"log_produce_fingerprint": withFingerprint,
 		"log_list":                logListRequest{Prefix("or")},
 
+		"hello_version_11":            helloRequest{1, versionMax, nil, "golden", login{}},
 		"hello_version_10":            helloRequest{1, 10, nil, "golden", login{}},
 		"hello_any_cluster":           helloRequest{1, 1, nil, "golden", login{}},
 		"hello_one_cluster":           helloRequest{1, 1, &goldenCluster, "golden", login{}},
