@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 from harness.checks import Failure, require, wait_until
 from harness.cluster import Cluster, memory_directory
 from harness.link import Link
-from harness.network import private_host
+from harness.network import fetch, metric, private_host
 from harness.processes import TARGET, clear_settings
 from harness.servers import Port
 
@@ -29,12 +29,19 @@ NAME = "cluster.holdfast.test"
 NAME_HOSTS = (HOST, UNCERTIFIED_HOST)
 """The addresses of `NAME`, for a process that runs behind `name_resolver`."""
 
-_SMALL = ("--slot-bytes", "1MiB", "--value-bytes-max", "16KiB", "--client-threads", "1", "--tick-ms", "100", "--heartbeat-ms", "500")
+_SMALL = {"--slot-bytes": "1MiB", "--value-bytes-max": "16KiB", "--client-threads": "1", "--tick-ms": "100", "--heartbeat-ms": "500"}
 
 
 def new_cluster(program: str, nodes: int, flags: Sequence[str] = ()) -> Cluster:
+    small = [f"{name}={value}" for name, value in _SMALL.items() if name not in flags]
     # A long election timeout keeps the leader in place on a loaded machine.
-    return Cluster(program, nodes, [*_SMALL, "--election-timeout-ms", "3000", *flags], parent=memory_directory())
+    return Cluster(program, nodes, [*small, "--election-timeout-ms", "3000", *flags], [Port.METRICS], parent=memory_directory())
+
+
+def raft_log_totals(cluster: Cluster, node: int) -> dict[str, int]:
+    """The bytes and the entries that a node has written to its Raft log."""
+    metrics = fetch(f"http://{cluster.address(node, Port.METRICS)}/metrics")
+    return {name: int(metric(metrics, f"holdfast_log_{name}_total")) for name in ("bytes", "entries")}
 
 
 def name_resolver(directory: Path) -> list[str]:

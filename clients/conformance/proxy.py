@@ -38,6 +38,7 @@ REQUESTS = {
     0x43: "acquire",
     0x60: "log_write",
     0x61: "log_read",
+    0x63: "log_read",
 }
 REPLIES = {
     "put": 0x90,
@@ -52,8 +53,8 @@ REPLIES = {
     "log_written": 0xE0,
     "log_page": 0xE1,
 }
-STATS_REQUEST = 0x07
 WELCOME_REPLY = 0x81
+ERROR_REPLY = 0xFF
 PROGRESS_BYTES = HEADER.size + 21
 """The length of an `events` frame that reports only progress."""
 BATCH_OFFSET = HEADER.size + 49
@@ -106,6 +107,8 @@ class Proxy:
         self.addresses: list[str] = []
         """The address at which the client reaches each node."""
         self.requests: Counter[str] = Counter()
+        self.errors: Counter[int] = Counter()
+        """The error replies of the nodes, by their codes."""
         self.reply_to_lose: Optional[tuple[int, str]] = None
         """The kind of the next reply to drop, and the fault that follows."""
         self.version_max: Optional[int] = None
@@ -275,7 +278,7 @@ class Proxy:
             writer.close()
 
     async def _forward_requests(self, connection: Connection, client: asyncio.StreamReader, node: asyncio.StreamWriter) -> None:
-        while frame := await _read_frame(client):
+        while frame := await read_frame(client):
             if connection.node in self._paused_until:
                 await asyncio.sleep(self._paused_until[connection.node] - time.monotonic())
             await self._up.carry(frame)
@@ -286,7 +289,7 @@ class Proxy:
             opens_stream, data = name == "watch_open", frame.data
             if name in ("watch", "watch_open") and data[-1]:  # The last field says whether the first reply waits.
                 name = "waiting_watch"
-            elif name == "log_read" and data[-1]:
+            elif name == "log_read" and _log_read_waits(data):
                 name = "waiting_log_read"
             elif name == "watch_cancel":
                 (stream,) = struct.unpack_from("<Q", data, HEADER.size)
@@ -298,9 +301,11 @@ class Proxy:
             node.write(data)
 
     async def _forward_replies(self, connection: Connection, node: asyncio.StreamReader) -> None:
-        while (frame := await _read_frame(node)) and not connection.is_silent:
+        while (frame := await read_frame(node)) and not connection.is_silent:
             if request := connection.unanswered.pop(frame.request_id, None):
                 self._measure(request)
+            if frame.kind == ERROR_REPLY:
+                self.errors[struct.unpack_from("<H", frame.data, HEADER.size)[0]] += 1
             is_events = frame.kind == REPLIES["events"]
             if not is_events:
                 connection.streams.discard(frame.request_id)
@@ -331,23 +336,14 @@ class Proxy:
         body = data[HEADER.size :]
         for real, advertised in zip(self._nodes, self._advertised):
             body = body.replace(real.encode(), advertised.encode())
-        return _with_checksum(data[: HEADER.size] + body)
+        return with_checksum(data[: HEADER.size] + body)
 
 
-async def count_watches(address: str) -> int:
-    """Reads the number of waiting watches from a node's statistics."""
-    host, port = address.split(":")
-    reader, writer = await asyncio.open_connection(host, int(port))
-    try:
-        # Protocol versions 3 to 3, no cluster ID and an empty client name.
-        for kind, body in ((0x01, struct.pack("<HHBI", 3, 3, 0, 0)), (STATS_REQUEST, b"")):
-            writer.write(_with_checksum(HEADER.pack(b"HFD\x01", 0, len(body), kind, 0, 0, 1) + body))
-            reply = await _read_frame(reader)
-    finally:
-        writer.close()
-    name = struct.pack("<I", len("watches")) + b"watches"
-    assert reply and name in reply.data, f"{address} sent no statistics: {reply}"
-    return int.from_bytes(reply.data.partition(name)[2][:8], "little")
+def _log_read_waits(request: bytes) -> bool:
+    """The field *wait* of a reader's or a consumer's request, which follows the log's name, its ID and the start."""
+    start = HEADER.size + 4 + struct.unpack_from("<I", request, HEADER.size)[0] + 8
+    has_number = request[start] in (1, 2)
+    return bool(request[start + (9 if has_number else 1)])
 
 
 def _limit_version(hello: bytes, limit: int) -> bytes:
@@ -357,7 +353,7 @@ def _limit_version(hello: bytes, limit: int) -> bytes:
     """
     offset = HEADER.size + 2
     (offered,) = struct.unpack_from("<H", hello, offset)
-    return _with_checksum(hello[:offset] + struct.pack("<H", min(offered, limit)) + hello[offset + 2 :])
+    return with_checksum(hello[:offset] + struct.pack("<H", min(offered, limit)) + hello[offset + 2 :])
 
 
 def _limit_requests(welcome: bytes, limit: int) -> bytes:
@@ -375,11 +371,11 @@ def _corrupt_batch(page: bytes) -> bytes:
     return page[:offset] + b"\x7f" + page[offset + 1 :]
 
 
-def _with_checksum(frame: bytes) -> bytes:
+def with_checksum(frame: bytes) -> bytes:
     return frame[:4] + struct.pack("<I", zlib.crc32(frame[:4] + frame[8:])) + frame[8:]
 
 
-async def _read_frame(reader: asyncio.StreamReader) -> Optional[Frame]:
+async def read_frame(reader: asyncio.StreamReader) -> Optional[Frame]:
     """The next frame, or `None` at the end of the connection."""
     with suppress(asyncio.IncompleteReadError, OSError):
         header = await reader.readexactly(HEADER.size)

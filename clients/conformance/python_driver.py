@@ -43,6 +43,10 @@ def value_of(item: Any) -> Optional[str]:
 
 
 def keys_of(request: Json) -> Any:
+    if "starting_at" in request:
+        return holdfast.KeyRange.starting_at(request["starting_at"])
+    if "without_end" in request:
+        return holdfast.KeyRange(request["without_end"].encode())
     return holdfast.KeyRange.prefix(request["prefix"]) if "prefix" in request else request["key"]
 
 
@@ -53,6 +57,9 @@ def pick(request: Json, *names: str) -> Json:
 def condition_of(condition: Json) -> holdfast.Condition:
     if "token" in condition:
         return holdfast.holds(condition["lock"], condition["token"])
+    if "above" in condition:
+        above: int = condition["above"]
+        return holdfast.Counter(condition["key"]) > above
     return holdfast.absent(condition["key"]) if condition["value"] is None else holdfast.Value(condition["key"]) == condition["value"]
 
 
@@ -93,7 +100,8 @@ def operations_of(request: Json) -> list[holdfast.Operation]:
 
 
 def error_of(error: holdfast.HoldfastError) -> Json:
-    return {"code": holdfast.Code(error.code).name.lower(), "certainty": error.certainty.name.lower(), "message": str(error)}
+    code, certainty = holdfast.Code(error.code).name.lower(), error.certainty.name.lower()
+    return {"code": code, "certainty": certainty, "message": str(error), "last_position": error.last_position}
 
 
 def add_call(pipeline: Any, call: Json) -> None:
@@ -148,7 +156,7 @@ class Driver:
             print(json.dumps(reply), flush=True)
 
     async def do_ping(self, _: None, request: Json) -> Any:
-        return ["cancel_after"] if self._client is aio.Client else []
+        return ["without_end", *(["cancel_after"] if self._client is aio.Client else [])]
 
     async def do_connect(self, _: None, request: Json) -> None:
         if "password_file" in request:
@@ -305,7 +313,12 @@ class Driver:
         await done(on.trim(request["before"]))
 
     async def do_retain(self, on: Any, request: Json) -> None:
-        await done(on.retain(age=request.get("age_ms", 0) / 1000 or None, size_bytes=request.get("bytes") or None))
+        age = {"age": request["age_ms"] / 1000 or None} if "age_ms" in request else {}
+        size = {"size_bytes": request["bytes"] or None} if "bytes" in request else {}
+        await done(on.retain(**age, **size))
+
+    async def do_producers(self, on: Any, request: Json) -> Any:
+        return [{"name": text(producer.name), "count": producer.count} for producer in await done(on.producers())]
 
     async def do_move_consumer(self, on: Any, request: Json) -> None:
         await done(on.move_consumer(request["name"], start_of(request["to"])))
@@ -326,13 +339,16 @@ class Driver:
             receipt = await done(on.send(value))
             self._receipts.setdefault(on, []).append(receipt)
 
+    async def do_resume(self, on: Any, request: Json) -> Any:
+        return await all_of(await done(on.resume(request["values"])))
+
     async def do_flush(self, on: Any, request: Json) -> Any:
         receipts = self._receipts.pop(on, [])
         await done(on.flush())
         return [await done(receipt.wait()) for receipt in receipts]
 
     async def do_reader(self, on: Any, request: Json) -> None:
-        self._handles[request["as"]] = on.reader(start_of(request["from"]), **pick(request, "messages_max"))
+        self._handles[request["as"]] = await done(on.reader(start_of(request["from"]), **pick(request, "messages_max")))
 
     async def do_consumer(self, on: Any, request: Json) -> None:
         self._handles[request["as"]] = await done(on.consumer(request["name"], **pick(request, "messages_max")))

@@ -8,9 +8,10 @@ import json
 from collections.abc import Awaitable, Sequence
 from typing import Any, Callable
 
-from clusters import Cluster, Failure
+from clusters import Cluster, Failure, raft_log_totals
+from direct import commit_offset, count_watches, produce_without_checksum, stored_checksum
 from driver import Driver, Json
-from proxy import REPLIES, Proxy, count_watches
+from proxy import REPLIES, Proxy
 from users import PASSWORD, User
 
 STEP_SECONDS = 40.0
@@ -68,6 +69,13 @@ class Run:
             "connect_by_name": self._connect_by_name,
             "count_watches": self._count_watches,
             "count_sessions": self._count_sessions,
+            "count_writes": self._count_writes,
+            "set_quota": self._set_quota,
+            "commit_offset": lambda step: _result(commit_offset(cluster.address(leader), step["name"], step["revision"])),
+            "stored_checksum": lambda step: _result(stored_checksum(cluster.address(leader), step["log"], step["name"])),
+            "produce_without_checksum": lambda step: _result(
+                produce_without_checksum(cluster.address(leader), step["log"], step["name"], step["values"])
+            ),
             "move_node": self._move_node,
             "force_new_cluster": self._force_new_cluster,
             "tally": self._tally,
@@ -95,6 +103,7 @@ class Run:
             "heal": lambda _: proxy.heal(),
             "lose_reply": lambda step: setattr(proxy, "reply_to_lose", (REPLIES[step["reply"]], step["then"])),
             "count_requests": lambda step: proxy.requests[step["request"]],
+            "count_errors": lambda step: proxy.errors[step["code"]],
         }
 
     def role(self, name: str) -> list[int]:
@@ -217,6 +226,15 @@ class Run:
     async def _count_sessions(self, _: Json) -> Json:
         return {"result": max(node["sessions"] for node in await asyncio.to_thread(self._cluster.status))}
 
+    async def _count_writes(self, step: Json) -> Json:
+        totals = await asyncio.to_thread(raft_log_totals, self._cluster, self.role("leader")[0] + 1)
+        totals["requests"] = self._proxy.requests["log_write"]
+        return {"result": {name: total - step.get("since", {}).get(name, 0) for name, total in totals.items()}}
+
+    async def _set_quota(self, step: Json) -> Json:
+        await asyncio.to_thread(self._cluster.run, "quota", "set", f"--prefix={step['prefix']}", f"--bytes={step['bytes']}")
+        return {"result": None}
+
     async def _move_node(self, step: Json) -> Json:
         await self._proxy.move(*self._nodes(step))
         return {"result": None}
@@ -263,6 +281,10 @@ class Run:
     async def _control(self, action: Callable[..., None], step: Json) -> Json:
         await asyncio.to_thread(action, *(node + 1 for node in self._nodes(step)))
         return {"result": None}
+
+
+async def _result(action: Awaitable[object]) -> Json:
+    return {"result": await action}
 
 
 async def _until(condition: Callable[[], bool]) -> Json:

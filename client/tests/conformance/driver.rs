@@ -14,8 +14,8 @@ use bytes::Bytes;
 use holdfast_client::{
     Certainty, Client, ClientOptions, Condition, Consistency, Consumer, Error, Expect, Item,
     KeyRange, Leadership, LockGuard, LockOptions, Log, LogReader, Login, Operation,
-    OperationResult, OptimisticTxn, Pipeline, PipelineReply, RangeItem, ReadFrom, Result, Scan,
-    Session, SessionState, Tls, Wait, Watch, Watcher, secret_in,
+    OperationResult, OptimisticTxn, Pipeline, PipelineReply, RangeItem, ReadFrom, Relation, Result,
+    Scan, Session, SessionState, Tls, Wait, Watch, Watcher, secret_in,
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -113,14 +113,24 @@ impl Driver {
         Ok(result)
     }
 
-    /// Closes a client as a Rust application does: drops its futures and handles, then calls
-    /// `Client::settle`.
+    /// Closes a client as a Rust application does: drops its futures and handles, and calls
+    /// `Client::close`. The producers, and the locks that they may require, outlive that call.
     async fn close(&self, client: &Client, closed: &watch::Sender<bool>) -> Result<()> {
         closed.send_replace(true);
         closed.closed().await;
         // Remove the handles of all closed clients. This affects only the current client, because
         // the handles of earlier closed clients are already gone.
-        self.handles.lock().await.retain(|_, handle| !*handle.closed.borrow());
+        let mut kept = Vec::new();
+        self.handles.lock().await.retain(|_, handle| {
+            let is_closed = *handle.closed.borrow();
+            if is_closed && matches!(handle.object, Object::Producer(_) | Object::Lock(_)) {
+                kept.push(handle.object.clone());
+            }
+            !is_closed
+        });
+        let flushed = client.clone().close().await;
+        drop(kept);
+        flushed?;
         client.settle().await
     }
 }
@@ -438,9 +448,10 @@ fn amount(request: &Value) -> i64 {
 }
 
 fn keys(request: &Value) -> KeyRange {
-    match request.get("prefix") {
-        Some(prefix) => KeyRange::prefix(bytes(prefix)),
-        None => KeyRange::key(bytes(&request["key"])),
+    match (request.get("prefix"), request.get("starting_at")) {
+        (Some(prefix), _) => KeyRange::prefix(bytes(prefix)),
+        (None, Some(start)) => KeyRange::from(bytes(start)),
+        (None, None) => KeyRange::key(bytes(&request["key"])),
     }
 }
 
@@ -470,6 +481,8 @@ fn claim(request: &Value) -> (Vec<Bytes>, LockOptions, Wait) {
 fn condition(fields: &Value) -> Condition {
     if fields["token"].is_number() {
         Condition::holds(bytes(&fields["lock"]), token(fields))
+    } else if let Some(number) = fields["above"].as_i64() {
+        Condition::counter(bytes(&fields["key"]), Relation::Greater, number)
     } else if fields["value"].is_null() {
         Condition::absent(bytes(&fields["key"]))
     } else {
@@ -540,5 +553,10 @@ fn error_json(error: &Error) -> Value {
         Certainty::Unknown => "unknown",
         Certainty::Done => "done",
     };
-    json!({ "code": error.code().name(), "certainty": certainty, "message": error.to_string() })
+    json!({
+        "code": error.code().name(),
+        "certainty": certainty,
+        "message": error.to_string(),
+        "last_position": error.last_position(),
+    })
 }

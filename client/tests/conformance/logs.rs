@@ -1,8 +1,8 @@
 //! The operations on logs, producers, readers and consumers.
 
 use holdfast_client::{
-    AppendOptions, Commit, Consumer, Log, LogReader, LogRetention, LogStart, LogStatus, Message,
-    Operation, Producer, ProducerOptions, Receipt, Result,
+    AppendOptions, Commit, Consumer, Log, LogReader, LogStart, LogStatus, Message, Operation,
+    Producer, ProducerOptions, Receipt, Result, RetentionChange,
 };
 use serde_json::{Value, json};
 
@@ -35,10 +35,15 @@ pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Resul
         "status" => log.status().await?.as_ref().map_or(Value::Null, status_json),
         "trim" => json!(log.trim(number(&request["before"])).await?),
         "retain" => {
-            let limit = |field: &str| request[field].as_u64().unwrap_or(0);
-            json!(
-                log.retain(LogRetention { age_ms: limit("age_ms"), bytes: limit("bytes") }).await?
-            )
+            let (age_ms, bytes) = (request["age_ms"].as_u64(), request["bytes"].as_u64());
+            json!(log.retain(RetentionChange { age_ms, bytes }).await?)
+        }
+        "producers" => {
+            let producers = log.producers().await?;
+            producers
+                .iter()
+                .map(|it| json!({ "name": text_json(&it.name), "count": it.count }))
+                .collect()
         }
         "delete" => json!(log.delete().await?),
         "move_consumer" => json!(log.move_consumer(name(), start(&request["to"])).await?),
@@ -51,7 +56,9 @@ pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Resul
             return Ok((resumed, Some(Object::Producer(shared(sender)))));
         }
         "reader" => {
-            let mut reader = log.reader(start(&request["from"]));
+            let from = start(&request["from"]);
+            let mut reader =
+                if from == LogStart::End { log.open_reader(from).await? } else { log.reader(from) };
             if let Some(messages_max) = messages_max(request) {
                 reader.set_limits(messages_max, READ_BYTES_MAX);
             }
@@ -82,6 +89,10 @@ pub(crate) async fn on_producer(
                 receipts.push(producer.send(value).await?);
             }
             Value::Null
+        }
+        "resume" => {
+            let producer = producer.as_ref().expect("the producer is open");
+            producer.resume(list(&request["values"], bytes))?.map(|it| text_json(&it)).collect()
         }
         "flush" => {
             producer.as_ref().expect("the producer is open").flush().await?;
@@ -170,10 +181,10 @@ fn messages_json(messages: &[Message]) -> Value {
 }
 
 fn status_json(status: &LogStatus) -> Value {
-    let consumers = status
-        .consumers
-        .iter()
-        .map(|it| json!({ "name": text_json(&it.name), "position": it.position, "lag": it.lag }));
+    let consumers = status.consumers.iter().map(|it| {
+        let name = text_json(&it.name);
+        json!({ "name": name, "position": it.position, "lag": it.lag, "missed": it.has_missed })
+    });
     json!({
         "first": status.first,
         "last": status.last,
