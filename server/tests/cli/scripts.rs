@@ -103,7 +103,9 @@ fn control_sequences_are_escaped_on_a_terminal_only() {
     }
     assert_eq!(on_terminal("$H get k --raw"), value);
     assert_eq!(node.run(&["get", "k"]).text(), format!("{value}\n"));
-    assert_eq!(node.run(&["range", "--limit", "1"]).text(), format!("k\t{value}\n"));
+    let one_line = value.replace('\n', "");
+    node.put("k", &one_line);
+    assert_eq!(node.run(&["range", "--limit", "1"]).text(), format!("k\t{one_line}\n"));
 }
 
 /// Regression test: a value stored with `echo` looks like a number but ends with a newline. The

@@ -10,7 +10,7 @@ use crate::outcome::Failure;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The size limit of a line, and what becomes of a longer one.
+/// The size limit of a line, and the policy for longer lines.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {
     /// The limit in bytes, for the line without its ending.

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 
 use kit::wait;
 use rustix::process::Signal;
@@ -32,7 +33,8 @@ fn lines_in_a_closed_socket_are_delivered_again() {
     for line in ["log read l --as c", "tail --as c --from 2 --no-wait"] {
         let spawn = || {
             let (ours, theirs) = UnixStream::pair().unwrap();
-            (ours, Process::spawn(node.client(&words(line)).stdout(OwnedFd::from(theirs))))
+            let mut command = node.client(&words(line));
+            (ours, Process::spawn(command.stdout(OwnedFd::from(theirs)).stderr(Stdio::null())))
         };
         let (mut socket, mut reader) = spawn();
         socket.read_exact(&mut [0]).unwrap();

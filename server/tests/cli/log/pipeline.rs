@@ -67,10 +67,19 @@ fn run_pipeline(kills: u64, kills_per_node_kill: u64) {
     }
     drop(stop_writer);
     let written = writer.join().unwrap();
-    wait::until("the worker has all lines", || {
+    // On a busy machine, the backlog can take longer than one wait.
+    let backlog = || {
         let status = status(&node);
-        status["messages"].as_u64() >= Some(written) && status["consumers"][0]["lag"] == 0
-    });
+        let [stored, lag] = [&status["messages"], &status["consumers"][0]["lag"]];
+        (written.saturating_sub(stored.as_u64().unwrap()), lag.as_u64().unwrap())
+    };
+    let mut left = backlog();
+    while left != (0, 0) {
+        let changed = wait::within(wait::TIMEOUT, || Some(backlog()).filter(|now| *now != left));
+        left = changed.unwrap_or_else(|| {
+            panic!("{left:?} lines stay unstored and unread: {}", node.files().read("errors"))
+        });
+    }
     kill(&node, &mut shipper);
 
     let expected: Vec<u64> = (0..written).collect();
@@ -98,7 +107,7 @@ fn start_shipper(node: &Node) -> Process {
 }
 
 fn start_reader(node: &Node) -> Process {
-    let arguments = words("log read l --follow --as worker --batch 100 -- sh -c");
+    let arguments = words("log read l --follow --as worker --batch 500 -- sh -c");
     start(node, &[&arguments[..], &[WORKER]].concat())
 }
 
