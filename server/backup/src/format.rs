@@ -100,7 +100,7 @@ impl Totals {
             let decoded = LogRecord::decode(&record.key, &record.value);
             self.logs += u64::from(matches!(
                 decoded,
-                Some((_, LogRecord::Head { is_restoring: false, is_deleted: false, .. }))
+                Some((_, LogRecord::Head { is_restoring: false, .. }))
             ));
         }
     }

@@ -330,7 +330,7 @@ async fn next_page<S: Source>(
 async fn has_log<S: Source>(source: &mut S, keys: Scan) -> Result<bool, S::Error> {
     let is_of_log = |RangeItem { key, item }: &RangeItem| {
         let record = LogRecord::decode(key, &item.value).map(|(_, record)| record);
-        matches!(record, Some(LogRecord::Batch { .. } | LogRecord::Head { is_deleted: false, .. }))
+        matches!(record, Some(LogRecord::Batch { .. } | LogRecord::Head { .. }))
     };
     let mut scan = Scan { limit: LOG_SEARCH_KEYS, ..keys };
     loop {

@@ -26,6 +26,7 @@ const AGE_STEP_MS: u64 = 1_000;
 #[derive(Clone)]
 pub struct LogView<'a> {
     keys: &'a Keys,
+    /// The name in the keys: that of the log, or its [marker name](LogKeys::marker_name).
     name: LogKey,
     pub(crate) head: Head,
 }
@@ -65,18 +66,20 @@ impl BatchRef<'_> {
 
 impl<'a> LogView<'a> {
     pub(crate) fn open(keys: &'a Keys, log: LogKeys<'_>) -> Option<LogView<'a>> {
-        let head = Head::decode(inline(keys.item(&log.head())?))?;
+        let marker = || keys.item(&LogKeys(&log.marker_name()).head());
+        let head = Head::decode(inline(keys.item(&log.head()).or_else(marker)?))?;
         Some(LogView::with_head(keys, log, head))
     }
 
     /// Like [`LogView::open`], for a caller that has already read the log's current head.
     pub(crate) fn with_head(keys: &'a Keys, log: LogKeys<'_>, head: Head) -> LogView<'a> {
-        LogView { keys, name: LogKey::from_slice(log.0), head }
+        let name = if head.is_marker { log.marker_name() } else { LogKey::from_slice(log.0) };
+        LogView { keys, name, head }
     }
 
     /// Returns the log's name.
     pub fn name(&self) -> &[u8] {
-        &self.name
+        &self.name[usize::from(self.head.is_marker)..]
     }
 
     /// Returns false for the marker of a log that was deleted, or that consumers wait for.
@@ -133,6 +136,11 @@ impl<'a> LogView<'a> {
             && item.and_then(|it| Cursor::decode(inline(it))).is_some_and(|it| it.epoch == epoch)
     }
 
+    /// Like [`log_tail_keys`]. For a marker, the keys include its head, which the log's creation deletes.
+    pub fn tail_keys(&self, position: u64) -> KeyRange {
+        log_tail_keys(&self.name, position)
+    }
+
     /// Iterates over the named producers whose names are in a range.
     pub fn producers(&self, names: &KeyRange) -> impl Iterator<Item = ProducerStatus> {
         let cursors = self.cursors(CursorKind::Producer, &names.start);
@@ -182,7 +190,7 @@ impl<'a> LogView<'a> {
             ConsumerStatus { name, position, lag, has_missed }
         });
         LogStatus {
-            name: Bytes::copy_from_slice(&self.name),
+            name: Bytes::copy_from_slice(self.name()),
             first: first.map_or(0, |batch| batch.mark.first.max(self.head.floor)),
             last: self.last(),
             messages: self.count_from(0),

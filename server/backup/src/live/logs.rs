@@ -41,8 +41,6 @@ pub(super) struct Collector<'a> {
     file: ScratchWriter,
     /// Whether the backup has the root key, without which the keys that follow are not logs.
     has_root: bool,
-    /// The name in the last marker of a deleted log.
-    deleted: Bytes,
     decoder: LogDecoder,
     logs: Vec<Saved>,
 }
@@ -124,28 +122,15 @@ impl<'a> Collector<'a> {
     ) -> Result<Collector<'a>, Failure> {
         let file = scratch.create().map_err(|error| scratch.failure(&error))?;
         let (scratch, decoder, logs) = (scratch.clone(), LogDecoder::default(), Vec::new());
-        Ok(Collector {
-            selection,
-            excluded,
-            scratch,
-            file,
-            has_root: false,
-            deleted: Bytes::new(),
-            decoder,
-            logs,
-        })
+        Ok(Collector { selection, excluded, scratch, file, has_root: false, decoder, logs })
     }
 
     /// Takes the backup's next key in the range that stores logs.
     pub(super) fn push(&mut self, record: &KeyRecord) -> Result<(), Failure> {
         let KeyRecord { key, value, .. } = record;
         self.has_root |= **key == *LOG_KEYS;
-        let Some((name, record)) = LogRecord::decode(key, value) else { return Ok(()) };
-        if let LogRecord::Head { is_deleted: true, .. } = record {
-            self.deleted = Bytes::copy_from_slice(name);
-        }
-        let is_log = self.has_root && *self.deleted != *name;
-        if !is_log || !self.selection.contains(name) || self.excluded.contains(name) {
+        let Some((name, _)) = LogRecord::decode(key, value) else { return Ok(()) };
+        if !self.has_root || !self.selection.contains(name) || self.excluded.contains(name) {
             return Ok(());
         }
         if self.logs.last().is_none_or(|log| *log.name_in_backup != *name) {

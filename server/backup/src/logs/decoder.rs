@@ -1,8 +1,7 @@
 //! Turns the keys that store logs into the parts of each log.
 //!
 //! The keys come from a file, so the decoder checks that each batch has its mark, and each log its
-//! head. The cluster validates the batches and their order. The marker of a deleted log and its
-//! consumers are no log, and yield no parts.
+//! head. The cluster validates the batches and their order.
 
 use bytes::Bytes;
 use ctl::connect::escaped;
@@ -29,6 +28,8 @@ pub(crate) struct Head {
     pub(crate) retention: LogRetention,
     /// Whether the log is incomplete, because it was itself being restored.
     pub(crate) is_restoring: bool,
+    /// Whether `deleted` is a position of an earlier log with this name.
+    pub(crate) is_inherited: bool,
 }
 
 /// Decodes the keys of whole logs, in ascending order.
@@ -36,10 +37,7 @@ pub(crate) struct Head {
 pub(crate) struct LogDecoder {
     /// The current log; empty before the first one.
     log: Bytes,
-    has_batch: bool,
     has_head: bool,
-    /// Whether the head is the marker of a deleted log.
-    is_deleted: bool,
     /// The position and the bytes of a batch whose mark must follow.
     batch: Option<(u64, Bytes)>,
 }
@@ -55,23 +53,23 @@ impl LogDecoder {
         if *log != *self.log {
             self.finish()?;
             self.log = Bytes::copy_from_slice(log);
-            (self.has_batch, self.has_head, self.is_deleted) = (false, false, false);
+            self.has_head = false;
         }
         let part = match (record, self.batch.take(), self.has_head) {
             (LogRecord::Batch { position }, None, false) => {
-                (self.batch, self.has_batch) = (Some((position, value.clone())), true);
+                self.batch = Some((position, value.clone()));
                 return Ok(None);
             }
             (LogRecord::Mark { position, time_ms }, Some((at, bytes)), _) if at == position => {
                 Part::Batch(StoredBatch { position, time_ms, bytes })
             }
             (
-                LogRecord::Head { deleted, floor, retention, is_restoring, is_deleted },
+                LogRecord::Head { deleted, floor, retention, is_restoring, is_inherited },
                 None,
                 false,
-            ) if !(is_deleted && self.has_batch) => {
-                (self.has_head, self.is_deleted) = (true, is_deleted);
-                Part::Head(Head { deleted, floor, retention, is_restoring })
+            ) => {
+                self.has_head = true;
+                Part::Head(Head { deleted, floor, retention, is_restoring, is_inherited })
             }
             (LogRecord::Cursor { kind, name, progress }, None, true) => {
                 Part::Cursor { kind, name: Bytes::copy_from_slice(name), progress }
@@ -82,7 +80,7 @@ impl LogDecoder {
             }
             _ => return Err(self.malformed()),
         };
-        Ok((!self.is_deleted).then(|| (self.log.clone(), part)))
+        Ok(Some((self.log.clone(), part)))
     }
 
     /// Fails if the last log is incomplete.

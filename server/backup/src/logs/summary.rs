@@ -71,7 +71,9 @@ impl LogSummary {
 
     /// Returns whether a log in the cluster is equal to this one, apart from its messages.
     pub(crate) fn matches(&self, status: &LogStatus) -> bool {
-        status.last == self.last.max(self.head.deleted)
+        // A restored copy takes an inherited position as its own last one.
+        let is_unwritten = self.head.is_inherited && self.last == 0 && status.last == 0;
+        (is_unwritten || status.last == self.last.max(self.head.deleted))
             && status.retention == self.head.retention
             && status.producers == self.producers
             && status.consumers.iter().map(|it| (&it.name, &it.position)).eq(&self.consumers)

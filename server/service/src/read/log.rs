@@ -81,7 +81,9 @@ impl View<'_> {
         }
         budget.spend(page.batches.len() as u64);
         if page.batches.is_empty() && read.wait {
-            let (keys, revision) = (log_tail_keys(&read.log, start), self.state.revision());
+            let keys =
+                log.map_or_else(|| log_tail_keys(&read.log, start), |it| it.tail_keys(start));
+            let revision = self.state.revision();
             let read = LogRead { id, start: LogStart::Position(start), wait: false, ..read };
             return Ok(Step::Done(Reply::Waits(Box::new(LogWait { keys, revision, read }))));
         }

@@ -158,14 +158,14 @@ fn read_since_a_time_fails_exactly_if_a_later_message_was_discarded() {
 #[test]
 fn position_in_a_deleted_log_is_missed_also_after_its_marker_is_evicted() {
     let cluster = &mut Cluster::start(3);
-    let unread = append(cluster, "log", &["a", "b", "c"]) + 2;
     let untouched = append(cluster, "other", &["a"]);
+    let unread = append(cluster, "log", &["a", "b", "c"]) + 2;
     call(cluster, write("log", LogAction::Delete)).unwrap();
     assert_eq!(first(cluster, LogStart::Position(unread)), Err(ErrorCode::MessagesMissed));
     assert_eq!(first(cluster, LogStart::Position(unread + 1)), Ok(None));
     for round in 0..4 {
         let mut churn = LogWrite::new("", []);
-        for index in 0..260 {
+        for index in 0..250 {
             let Op::Log(LogRequest::Write(mut one)) = appending("", &["a"]) else { unreachable!() };
             let actions = [one.log_operations.remove(0).action, LogAction::Delete];
             churn
@@ -248,6 +248,32 @@ fn early_batch_is_rejected_without_an_entry() {
     );
     (0..5).for_each(|sequence| _ = client.submit(advance(sequence)));
     (0..5).for_each(|_| _ = result_of(client.next(cluster)).unwrap());
+}
+
+#[test]
+fn consumer_of_a_missing_log_wakes_for_its_creation_and_for_a_fence() {
+    let cluster = &mut Cluster::start(3);
+    let open = || write("log", LogAction::Open { kind: CursorKind::Consumer, name: "c".into() });
+    let mut reader = Client::of(cluster, cluster.follower());
+    for (event, expected) in [(open(), Err(ErrorCode::Fenced)), (appending("log", &["a"]), Ok(1))] {
+        let Ok(OpResult::Log(LogResponse::Written { revision, number, .. })) =
+            call(cluster, open())
+        else {
+            panic!("the consumer opens")
+        };
+        let (consumer, start) = (Some(("c".into(), revision)), LogStart::Position(number));
+        reader.submit(Op::Log(LogRequest::Read(LogRead {
+            log: "log".into(),
+            id: 0,
+            start,
+            wait: true,
+            consumer,
+        })));
+        reader.assert_silent(cluster, 50);
+        call(cluster, event).unwrap();
+        let page = result_of(reader.next(cluster)).map_err(|error| error.code);
+        assert_eq!(page.map(|it| page_of(it).batches.len()), expected);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! LOG_KEYS 2 name 0 position        a task: a group of small batches to merge
 //! LOG_KEYS 3 queue revision name    the place of a marker in its queue
 //! LOG_KEYS 4                        the horizon: the highest position of an evicted marker
+//! LOG_KEYS 5 name 0 …               the marker of a missing log: a head and consumers
 //! LOG_KEYS name 0 1 position        a batch
 //! LOG_KEYS name 0 1 position 0      its mark
 //! LOG_KEYS name 0 2                 the head
@@ -38,6 +39,7 @@ pub(crate) const TASKS: u8 = 2;
 /// The byte that follows [`LOG_KEYS`] in the queues of markers.
 pub(crate) const MARKERS: u8 = 3;
 const HORIZON: u8 = 4;
+const MARKER_NAMES: u8 = 5;
 
 const BATCHES: u8 = 1;
 const HEAD: u8 = 2;
@@ -108,6 +110,12 @@ impl<'a> LogKeys<'a> {
     pub(crate) fn split(bytes: &'a [u8]) -> Option<(LogKeys<'a>, &'a [u8])> {
         let (name, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == 0)?);
         Some((LogKeys(name), &rest[1..]))
+    }
+
+    /// Returns the name under which the log's marker has its keys. It is no valid name, so quotas,
+    /// lists and restores of logs do not see a marker.
+    pub(crate) fn marker_name(self) -> LogKey {
+        [MARKER_NAMES].iter().chain(self.0).copied().collect()
     }
 
     pub(crate) fn batch(self, position: u64) -> LogKey {
@@ -202,7 +210,7 @@ pub fn log_key_range(names: &KeyRange) -> KeyRange {
 
 /// Returns the key that separates the logs whose names are below `bound` from the others.
 pub(crate) fn first_name_key(bound: &[u8]) -> LogKey {
-    // The timers, the tasks and the queues precede the lowest name.
+    // The timers, the tasks and the markers precede the lowest name.
     let bound = bound.max(b" ");
     LogKeys::split(bound).map_or_else(|| joined(&[bound]), |(log, _)| joined(&[log.0, &[1]]))
 }

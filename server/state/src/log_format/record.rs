@@ -36,8 +36,8 @@ pub enum LogRecord<'a> {
         retention: LogRetention,
         /// Whether a restore of the log is unfinished.
         is_restoring: bool,
-        /// Whether this is only the marker of a log that does not exist. Consumers may follow it.
-        is_deleted: bool,
+        /// Whether `deleted` is a position of an earlier log with this name.
+        is_inherited: bool,
     },
     /// A consumer or a named producer.
     Cursor {
@@ -130,9 +130,9 @@ impl<'a> LogRecord<'a> {
                 LogRecord::Mark { position, time_ms: Mark::decode(value)?.time_ms }
             }
             Part::Head => {
-                let Head { deleted, floor, retention, is_restoring, is_marker, .. } =
+                let Head { deleted, floor, retention, is_restoring, is_inherited, .. } =
                     Head::decode(value)?;
-                LogRecord::Head { deleted, floor, retention, is_restoring, is_deleted: is_marker }
+                LogRecord::Head { deleted, floor, retention, is_restoring, is_inherited }
             }
             Part::Fingerprint(name) => {
                 let SavedFingerprint { count, checksum, source } = SavedFingerprint::decode(value)?;

@@ -162,7 +162,8 @@ impl Execution<'_, '_> {
             Some(head) if head.is_restoring => return Err(AbortReason::LogRestoring),
             Some(head) if !head.is_marker => return Ok(head),
             Some(marker) => {
-                self.dequeue_marker(log, marker);
+                self.copy_consumers(log, marker, log, |_| true);
+                self.remove_marker(log, marker);
                 marker
             }
             None => {

@@ -177,6 +177,17 @@ fn marker_of_a_deleted_log_is_no_log() {
     assert_eq!(node.text(&["count"]), "2\n");
 }
 
+/// Regression: an empty log that had been deleted and created again differed from its own backup.
+#[test]
+fn log_that_was_created_again_equals_its_backup() {
+    let node = Node::start();
+    append(&node, "again", &["a"]);
+    node.text(&words("log delete again"));
+    node.text(&words("log retain again --age 1d"));
+    let live = restore_live(&node, &node.save(), "again", &["--yes"]).expect(0, &[]);
+    assert!(live.text().starts_with("nothing to restore"), "{live:?}");
+}
+
 #[test]
 fn restored_producer_still_recognizes_its_input() {
     let named = || ProducerOptions::new().named("import");

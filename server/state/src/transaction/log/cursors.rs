@@ -19,7 +19,8 @@ pub(crate) fn advanced_cursor(keys: &Keys, operations: Operations<'_>) -> Option
     let advance =
         operations.log_operations().next().filter(|it| it.opcode == LogOpcode::Advance)?;
     let [epoch, sequence, _] = advance.arguments;
-    let cursor = read_cursor(keys, &cursor_key(&advance, epoch)).filter(|it| it.epoch == epoch)?;
+    let cursor =
+        read_cursor(keys, &cursor_key(keys, &advance, epoch)).filter(|it| it.epoch == epoch)?;
     Some((cursor, sequence))
 }
 
@@ -39,7 +40,8 @@ impl Execution<'_, '_> {
     ) -> Executed {
         let ((log, part), epoch) = (operation.target(), self.edit.revision());
         let head = self.head_for_cursor(operation, stored)?;
-        let previous = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
+        let previous =
+            read_cursor(self.edit.keys(), &cursor_key(self.edit.keys(), operation, epoch));
         let progress = match (previous, part) {
             (Some(cursor), _) => cursor.progress,
             (None, Part::Cursor(CursorKind::Consumer, _)) => {
@@ -58,7 +60,7 @@ impl Execution<'_, '_> {
         let [epoch, sequence, progress] = operation.arguments;
         let is_current =
             |it: &Cursor| it.epoch != 0 && it.epoch == epoch || mutant::is(Mutant::LogEpochIgnored);
-        let cursor = read_cursor(self.edit.keys(), &cursor_key(operation, epoch));
+        let cursor = read_cursor(self.edit.keys(), &cursor_key(self.edit.keys(), operation, epoch));
         let (log, part) = operation.target();
         let Some(mut cursor) = cursor.filter(is_current) else {
             // An unnamed producer reacts to `Fenced` by opening a new cursor.
@@ -107,7 +109,7 @@ impl Execution<'_, '_> {
     }
 
     pub(super) fn forget_cursor(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) {
-        let key = cursor_key(operation, operation.arguments[0]);
+        let key = cursor_key(self.edit.keys(), operation, operation.arguments[0]);
         let Some(head) = stored.filter(|_| self.edit.keys().item(&key).is_some()) else { return };
         self.edit.delete(&key);
         if let (log, Part::Cursor(CursorKind::Producer, name @ [_, ..])) = operation.target()
@@ -127,8 +129,13 @@ impl Execution<'_, '_> {
             unreachable!("the operation is valid")
         };
         let producer = log.cursor(CursorKind::Producer, name);
-        stored.and(self.edit.keys().item(&producer)).ok_or(AbortReason::Fenced)?;
+        let cursor =
+            stored.and(read_cursor(self.edit.keys(), &producer)).ok_or(AbortReason::Fenced)?;
         let [count, checksum, _] = operation.arguments;
+        // A delayed save must not replace the fingerprint of later messages.
+        if count != cursor.progress {
+            return Ok(());
+        }
         let checksum = u32::try_from(checksum).expect("the operation is valid");
         let fingerprint = SavedFingerprint { count, checksum, source: operation.value };
         self.put_inline(operation.key, &fingerprint.encode());
@@ -136,7 +143,8 @@ impl Execution<'_, '_> {
     }
 
     pub(super) fn put_cursor(&mut self, operation: &LogOperation<'_>, cursor: Cursor) -> Executed {
-        let ((log, part), key) = (operation.target(), cursor_key(operation, cursor.epoch));
+        let ((log, part), key) =
+            (operation.target(), cursor_key(self.edit.keys(), operation, cursor.epoch));
         if let Part::Cursor(kind @ CursorKind::Consumer, _) = part
             && self.edit.keys().item(&key).is_none()
             && self.view(log).is_some_and(|view| view.count_cursors(kind) >= LOG_CONSUMERS_MAX)
@@ -144,7 +152,7 @@ impl Execution<'_, '_> {
             return Err(AbortReason::TooManyConsumers);
         }
         let expires = Expiry::Time(self.edit.ms().saturating_add(UNNAMED_TTL_MS));
-        let end = if key.len() > operation.key.len() { expires } else { Expiry::Never };
+        let end = if matches!(part, Part::Cursor(_, [])) { expires } else { Expiry::Never };
         self.put_expiring(&key, &cursor.encode(), end);
         Ok(())
     }
@@ -160,7 +168,15 @@ impl Execution<'_, '_> {
             _ if !self.announces(operation) => self.create_log(operation.target().0, stored),
             Some(head) if head.is_restoring => Err(AbortReason::LogRestoring),
             Some(head) => Ok(head),
-            None => self.create_root().map(|()| Head { is_marker: true, ..Head::default() }),
+            None => {
+                self.create_root()?;
+                let (name, head) = (
+                    operation.target().0.marker_name(),
+                    Head { is_marker: true, ..Head::default() },
+                );
+                self.put_head(LogKeys(&name), head);
+                Ok(head)
+            }
         }
     }
 
@@ -191,8 +207,13 @@ impl Execution<'_, '_> {
 }
 
 /// Returns the key of the cursor that an operation names. The key of an unnamed producer ends with
-/// its `epoch`.
-fn cursor_key(operation: &LogOperation<'_>, epoch: u64) -> LogKey {
+/// its `epoch`, and that of a consumer is in the marker of a log that does not exist.
+fn cursor_key(keys: &Keys, operation: &LogOperation<'_>, epoch: u64) -> LogKey {
+    if let (log, Part::Cursor(kind @ CursorKind::Consumer, name)) = operation.target()
+        && LogView::open(keys, log).is_some_and(|view| !view.exists())
+    {
+        return LogKeys(&log.marker_name()).cursor(kind, name);
+    }
     let mut key = LogKey::from_slice(operation.key);
     if let (_, Part::Cursor(_, [])) = operation.target() {
         key.extend_from_slice(&position_digits(epoch));

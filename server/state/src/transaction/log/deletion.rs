@@ -39,29 +39,20 @@ impl Execution<'_, '_> {
             if keeps_available && !view.is_restoring() {
                 return Err(AbortReason::LogExists);
             }
-            let (due_ms, Head { deleted, deleted_ms, .. }) =
-                (view.due_ms(), view.head_from(u64::MAX));
+            let (due_ms, head) = (view.due_ms(), view.head_from(u64::MAX));
+            let Head { deleted, deleted_ms, .. } = head;
             self.move_timer(log, due_ms, None);
             if deleted > 0 && self.has_level_13() {
-                self.keep_unread_consumers(log, deleted);
-                let marker = Head {
-                    deleted,
-                    deleted_ms,
-                    is_marker: true,
-                    is_inherited: true,
-                    ..Head::default()
-                };
-                self.put_marker(log, marker);
-            } else {
-                self.edit.delete(&log.head());
+                let (name, is_marker, is_inherited) = (log.marker_name(), true, true);
+                self.copy_consumers(log, head, LogKeys(&name), |position| position <= deleted);
+                self.put_marker(
+                    log,
+                    Head { deleted, is_marker, is_inherited, deleted_ms, ..Head::default() },
+                );
             }
+            self.edit.delete(&log.head());
         }
-        let ([start, end], [_, producers]) = (log.all(), log.cursors(CursorKind::Consumer));
-        let progress = if self.view(log).is_some() {
-            self.delete_ranges(placed, &[log.tasks(), [start, log.head()], [producers, end]])
-        } else {
-            self.delete_ranges(placed, &[log.tasks(), [start, end]])
-        };
+        let progress = self.delete_ranges(placed, &[log.tasks(), log.all()]);
         if progress == Progress::Whole {
             self.delete_unused_root();
         }
@@ -90,35 +81,41 @@ impl Execution<'_, '_> {
             self.evict_oldest(&start, &end);
         }
         let id = self.edit.revision();
-        self.put_head(log, Head { id, ..marker });
+        self.put_head(LogKeys(&log.marker_name()), Head { id, ..marker });
         self.put_inline(&log.queued(queue, id), &[]);
     }
 
     /// Deletes a marker with its consumers.
     pub(super) fn remove_marker(&mut self, log: LogKeys<'_>, marker: Head) {
         self.dequeue_marker(log, marker);
-        let [start, end] = log.all();
+        let [start, end] = LogKeys(&log.marker_name()).all();
         self.visited.0 += self.edit.delete_first(DeleteSet::Range(&start, Some(&end)), u64::MAX);
     }
 
-    pub(super) fn dequeue_marker(&mut self, log: LogKeys<'_>, marker: Head) {
+    fn dequeue_marker(&mut self, log: LogKeys<'_>, marker: Head) {
         for queue in MarkerQueue::ALL {
             self.edit.delete(&log.queued(queue, marker.id));
         }
     }
 
-    /// Fences the consumers that have not read the message at `last`, and deletes the others.
-    fn keep_unread_consumers(&mut self, log: LogKeys<'_>, last: u64) {
-        let view = self.view(log).expect("the log exists");
+    /// Copies consumers from a log to its marker, which fences them, or back. `head` is that of the
+    /// source, and `is_kept` selects consumers by their position.
+    pub(super) fn copy_consumers(
+        &mut self,
+        log: LogKeys<'_>,
+        head: Head,
+        target: LogKeys<'_>,
+        is_kept: impl Fn(u64) -> bool,
+    ) {
+        let view = LogView::with_head(self.edit.keys(), log, head);
         let consumers: Vec<_> = view.cursors(CursorKind::Consumer, &[]).collect();
-        for (name, Cursor { progress, .. }) in consumers {
-            let key = log.cursor(CursorKind::Consumer, &name);
-            // An earlier release may have stored 0, which means the beginning and is never missed.
-            let progress = progress.max(1);
-            if progress <= last {
-                self.put_inline(&key, &Cursor { progress, ..Cursor::default() }.encode());
-            } else {
-                self.edit.delete(&key);
+        for (name, cursor) in consumers {
+            // Position 0 means the beginning, and would never be reported as missed.
+            let progress = cursor.progress.max(1);
+            let cursor =
+                if head.is_marker { cursor } else { Cursor { progress, ..Cursor::default() } };
+            if is_kept(progress) {
+                self.put_inline(&target.cursor(CursorKind::Consumer, &name), &cursor.encode());
             }
         }
     }

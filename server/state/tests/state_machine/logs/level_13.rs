@@ -107,6 +107,20 @@ fn consumer_waits_for_its_log_without_creating_it() {
     assert_eq!(log_keys(&pair), keys);
 }
 
+/// Regression: markers had keys under their log's name, so deleted logs filled the quota of a prefix.
+#[test]
+fn marker_has_no_key_under_the_name_of_its_log() {
+    let mut pair = pair();
+    pair.append("log", &["a"]);
+    pair.write("log", [moving("behind", 0), LogAction::Delete]);
+    let (epoch, _) = pair.open(CursorKind::Consumer, "waiting");
+    let (kind, name) = (CursorKind::Consumer, Bytes::from("waiting"));
+    pair.write("log", [LogAction::Advance { kind, name, epoch, sequence: 0, progress: 1 }]);
+    assert_eq!(consumers(&pair), [("behind".into(), true), ("waiting".into(), true)]);
+    let named = state::log_key_range(&KeyRange::all());
+    assert_eq!(pair.node.state.count(&named.start, named.end.as_deref()), 0);
+}
+
 #[test]
 fn cluster_with_only_markers_is_empty_for_a_restore() {
     let mut pair = pair();
@@ -182,7 +196,7 @@ fn fingerprint_is_listed_only_for_its_count_and_ends_with_its_producer() {
     let keys = log_keys(&pair);
     pair.write("log", produce("p", epoch, 0));
     let [(count, None)] = listed(&pair)[..] else { panic!("{:?}", listed(&pair)) };
-    pair.write("log", [saving(count)]);
+    pair.write("log", [saving(count), saving(0)]);
     assert_eq!(listed(&pair), [(count, Some(7))]);
     pair.write("log", produce("p", epoch, 1));
     assert_eq!(listed(&pair)[0].1, None);
