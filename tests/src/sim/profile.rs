@@ -393,7 +393,7 @@ pub struct Plan {
     pub has_overload: bool,
     /// Whether further clients run the [pipeline of logs](super::logs).
     pub has_logs: bool,
-    /// If set, only the first so many nodes have wrong wall clocks. Otherwise any node may.
+    /// If set, only this many nodes, starting with the first, have wrong wall clocks. Otherwise any node may.
     pub wrong_clocks: Option<usize>,
     /// The bound on the staleness of reads, in microseconds, if the run has one.
     pub stale_reads_us_max: Option<u64>,

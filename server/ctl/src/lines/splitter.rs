@@ -41,7 +41,7 @@ pub(crate) struct Line {
 }
 
 /// Collects one line at a time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Splitter {
     encoding: Encoding,
     limit: Limit,

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::follow::{self, FollowArgs};
 use super::producing::{LineArgs, failure_of, message_of};
-use super::target::{LogArgs, name_arg};
+use super::target::{LogArgs, find_producer, name_arg};
 use crate::connect::{block_on, position_arg};
 use crate::lines::{self, Limit, Line, Lines};
 use crate::outcome::{Exit, Failure};
@@ -128,15 +128,18 @@ async fn append_value(args: &Args, value: Bytes) -> Result<u64, Failure> {
 
 async fn open_producer(args: &Args) -> Result<Producer, Failure> {
     let mut options = ProducerOptions::new().timeout(args.target.connect.timeout_max());
+    let log = args.target.log()?;
     if let Some(name) = &args.producer {
+        // The check precedes the open, which would fence a running `--follow`.
+        let fingerprint = find_producer(&log, name).await?.and_then(|it| it.fingerprint);
+        if fingerprint.is_some_and(|it| !it.source.is_empty()) {
+            let message =
+                format!("producer `{name}` follows a file, and would lose its place in it");
+            return Err(Failure::failed(message).hint("pass another name to --as"));
+        }
         options = options.named(name);
     }
-    let producer = args.target.log()?.producer(options).await.map_err(failure_of)?;
-    if let Some(name) = args.producer.as_ref().filter(|_| !producer.resumed_source().is_empty()) {
-        let message = format!("producer `{name}` follows a file, and would lose its place in it");
-        return Err(Failure::failed(message).hint("pass another name to --as"));
-    }
-    Ok(producer)
+    log.producer(options).await.map_err(failure_of)
 }
 
 async fn append_lines(args: &Args) -> Result<Exit, Failure> {

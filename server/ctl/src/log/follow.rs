@@ -21,7 +21,7 @@ use self::bookmark::{Bookmark, Start};
 use self::files::{Files, Pattern};
 use self::follower::Follower;
 use super::producing::{LineArgs, failure_of, message_of};
-use super::target::LogArgs;
+use super::target::{LogArgs, find_producer};
 use crate::events::wait_if_unavailable;
 use crate::outcome::{Exit, Failure};
 use crate::output::notice;
@@ -107,22 +107,29 @@ async fn open_producer(
 
 /// Opens the producer, and moves the follower to where the producer has stopped.
 async fn resume(log: &Log, name: &str, follower: &RefCell<Follower>) -> Result<Producer, Failure> {
+    let bookmark_of = |count, source: &[u8]| {
+        Bookmark::decode(source).ok_or_else(|| {
+            let stored = counted(count, "message");
+            Failure::failed(format!("producer `{name}` has stored {stored}, but not with --follow"))
+                .hint("pass another name to --as, which starts at the beginning of the file")
+        })
+    };
+    // This check precedes the open, which would fence a running producer of another input.
+    let own =
+        find_producer(log, name).await?.map(|it| (it.count, it.fingerprint.unwrap_or_default()));
+    if let Some((count @ 1.., fingerprint)) = &own {
+        bookmark_of(*count, &fingerprint.source)?;
+    }
     let options = ProducerOptions::new().named(name).timeout(FOREVER);
     let producer = log.producer(options).await.map_err(failure_of)?;
     if producer.resumed_count() > 0 {
-        let Some(bookmark) = Bookmark::decode(producer.resumed_source()) else {
-            let stored = counted(producer.resumed_count(), "message");
-            let message = format!("producer `{name}` has stored {stored}, but not with --follow");
-            return Err(Failure::failed(message)
-                .hint("pass another name to --as, which starts at the beginning of the file"));
-        };
+        let bookmark = bookmark_of(producer.resumed_count(), producer.resumed_source())?;
         follower.borrow_mut().resume(bookmark);
         return Ok(producer);
     }
     // Without a stored start, the next run would omit a file that is rotated before the first line
     // is stored.
-    let own = log.producers().await?.into_iter().find(|producer| producer.name == name);
-    if let Some(start) = own.and_then(|own| Start::decode(&own.fingerprint?.source)) {
+    if let Some(start) = own.and_then(|(_, fingerprint)| Start::decode(&fingerprint.source)) {
         follower.borrow_mut().start_again(start);
     } else {
         let (name, source) = (name.to_owned().into(), follower.borrow().start().encode().into());

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::target::{LogArgs, has_consumer, name_arg};
+use super::target::{LogArgs, find_producer, has_consumer, name_arg};
 use crate::outcome::{Exit, Failure};
 
 const LONG_ABOUT: &str = "\
@@ -48,7 +48,7 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
         return args.target.report(json!({ "consumer": name, "removed": true }));
     }
     let name = args.cursor.producer.as_deref().expect("clap requires one of the two flags");
-    if !log.producers().await?.iter().any(|producer| producer.name == name) {
+    if find_producer(&log, name).await?.is_none() {
         return Err(missing("producer", name).hint("`holdfast log list` shows the producers"));
     }
     log.forget_producer(name).await?;

@@ -1,7 +1,7 @@
 //! The arguments and checks that the commands for one log share.
 
 use client::Log;
-use protocol::{LOG_NAME_BYTES_MAX, LogStart, LogStatus, is_log_name};
+use protocol::{LOG_NAME_BYTES_MAX, LogStart, LogStatus, ProducerStatus, is_log_name};
 use serde_json::Value;
 
 use crate::connect::{ConnectArgs, non_empty_arg, position_arg};
@@ -46,6 +46,14 @@ impl LogArgs {
         }
         Ok(Exit::Done)
     }
+}
+
+/// Looks up a named producer without fencing it.
+pub(super) async fn find_producer(
+    log: &Log,
+    name: &str,
+) -> Result<Option<ProducerStatus>, Failure> {
+    Ok(log.producers().await?.into_iter().find(|producer| producer.name == name))
 }
 
 pub(super) fn has_consumer(status: &LogStatus, name: &str) -> bool {

@@ -106,7 +106,7 @@ impl LiveCluster {
             Err(_) if may_skip => Ok(()),
             Err(Failure { message, .. }) => {
                 Err(Failure::failed(format!("cannot check that the users are current: {message}"))
-                    .hint("if nobody has changed them since the snapshot, pass --skip-users-check"))
+                    .hint("if they are unchanged since the snapshot, pass --skip-users-check"))
             }
         }
     }

@@ -291,6 +291,13 @@ mod tests {
         assert_eq!(time.at(1_000, 9 * DAY_MS + 1_000, SoleVoter), DAY_MS + 1_000);
     }
 
+    #[test]
+    fn disputed_clock_is_not_trusted_once_the_other_voters_are_removed() {
+        let mut time = leader(DAY_MS);
+        assert_eq!(time.at(0, 9 * DAY_MS, Disputed { ms: DAY_MS }), DAY_MS);
+        assert_eq!(time.at(1_000, 9 * DAY_MS + 1_000, SoleVoter), DAY_MS + 1_000);
+    }
+
     /// A node that rejoins without data starts with the initial membership, which may be itself.
     #[test]
     fn follower_keeps_no_target_of_an_outdated_membership() {

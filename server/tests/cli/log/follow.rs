@@ -116,13 +116,16 @@ fn producer_either_follows_a_file_or_reads_stdin() {
     node.files().write("app.log", "a\n");
     let running = shipper(&node, "");
     wait_for_line(&node, "a");
-    drop(running);
     log(&node, "append l x --as p").expect(1, &["follows a file"]);
     append_lines(&node, "l --as p", "a\nx\n").expect(1, &["follows a file"]);
+    // The refused commands have not fenced the shipper.
+    node.shell("echo a2 >> app.log").expect(0, &[]);
+    wait_for_line(&node, "a2");
+    drop(running);
     log(&node, "append l b --as q").expect(0, &[]);
     log(&node, "append l --follow app.log --as q").expect(1, &["but not with --follow"]);
     log(&node, "append l --follow app.log").expect(2, &["--as"]);
     log(&node, "append l --follow . --as r").expect(2, &["not a regular file"]);
     log(&node, &format!("{FOLLOW} --rotated */app.log")).expect(2, &["one *"]);
-    assert_eq!(read(&node, "l"), "a b");
+    assert_eq!(read(&node, "l"), "a a2 b");
 }

@@ -368,7 +368,12 @@ fn find(place: Place, listing: &Listing) -> Result<Option<&Entry>, Failure> {
     let copies =
         || listing.rotated.iter().filter(|it| is_truncated || is_distinct || it.is_restored);
     let live = first_with(place.mark, listing.live.iter().filter(|_| is_live || is_distinct))?;
-    match first_with(place.mark, copies().filter(|copy| copy.modified > place.modified))? {
+    // A file that is older than the live one is its predecessor, and not a copy of it.
+    let is_copy = |copy: &&Entry| {
+        copy.modified > place.modified
+            && live.is_none_or(|live| !is_live || copy.created >= live.created)
+    };
+    match first_with(place.mark, copies().filter(is_copy))? {
         Some(copy) if live.is_none() || !awaits_truncation(copy, listing)? => Ok(Some(copy)),
         _ if live.is_some() => Ok(live),
         _ => first_with(place.mark, copies().rev().filter(|copy| is_about(copy, place))),

@@ -109,10 +109,12 @@ impl Reader {
                 return Ok(lines);
             }
         }
-        let Some(splitter) = self.splitter.as_mut().filter(|it| !it.is_empty()) else {
+        // A copy is emptied, so that the next call meets an error again.
+        let Some(mut splitter) = self.splitter.clone().filter(|it| !it.is_empty()) else {
             return Ok(Vec::new());
         };
         let line = splitter.take(|| format!("the last line of {}", self.name))?;
+        self.splitter = Some(splitter);
         self.place = self.place_after(&self.window, self.offset, self.modified()?)?;
         // A byte order mark alone is no line.
         Ok(Vec::from_iter((!line.value.is_empty()).then_some((line, self.place))))

@@ -404,3 +404,39 @@ fn long_line_fails_after_the_earlier_lines_unless_it_has_a_policy() {
         assert_eq!(shipper.ship(), "");
     }
 }
+
+/// Regression: a late write to the previous file made it look like a copy, and it was shipped again.
+#[test]
+fn predecessor_with_the_same_header_is_not_taken_for_a_copy() {
+    let mut shipper = Shipper::started();
+    shipper.write("app.log", "b\n");
+    shipper.rename();
+    shipper.write("app.log", "a\n");
+    assert_eq!(shipper.ship(), "b a");
+    shipper.restart();
+    shipper.write("app.log.1", "late\n");
+    assert_eq!(shipper.ship(), "late");
+}
+
+/// Regression: the error for an unterminated last line occurred only once, and the line was dropped.
+#[test]
+fn long_last_line_of_a_rotated_file_is_an_error() {
+    let mut shipper = Shipper::started();
+    shipper.write("app.log", "x".repeat(LIMIT.bytes_max + 1));
+    shipper.rename();
+    shipper.write("app.log", "b\n");
+    let result = shipper.ship();
+    assert!(result.starts_with("error: the last line of"), "{result}");
+}
+
+#[test]
+fn one_lost_file_between_two_rotated_ones_is_a_gap() {
+    let mut shipper = Shipper::started();
+    shipper.restart();
+    for line in ["b\n", "lost\n", "c\n"] {
+        shipper.write("app.log", line);
+        shipper.rename();
+    }
+    shipper.shell("rm app.log.2");
+    shipper.expect_gap("b", "after `app.log.3` is gone");
+}
