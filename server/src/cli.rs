@@ -43,7 +43,7 @@ Examples:
   holdfast elect main 10.0.0.7 -- ./serve.sh   run a command as the elected leader
   holdfast status                              show each node's role and replication lag
   holdfast user add root --role admin          enable authentication
-  holdfast backup save FILE                    back up all keys
+  holdfast backup save FILE                    back up all keys and logs
 
 Run `holdfast COMMAND --help` for the options and examples of a command.
 

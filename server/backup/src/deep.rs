@@ -13,7 +13,8 @@ use state::LogRecord;
 
 use crate::archive::Archive;
 use crate::catalog::{Base, Catalog, Plan};
-use crate::fold::{Excluded, Fold, Workspace};
+use crate::fold::{Fold, Workspace};
+use crate::format::Excluded;
 use crate::format::Record;
 use crate::stored::{BaseRecords, ReadError};
 

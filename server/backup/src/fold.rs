@@ -4,21 +4,16 @@
 //! a [`Sorter`]. It then merges those changes with the base, which is sorted the same way. Memory
 //! use does not depend on the size of the base or the number of changes.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes};
 use ctl::connect::escaped;
-use protocol::KeyRange;
-use state::{LOG_KEYS, RESERVED_KEYS};
 
 use self::sorter::{Merge, Sorter};
 use crate::catalog::Plan;
 use crate::format::changes::{Change, ChangeHeader, Entry, LeaseState};
-use crate::format::{
-    Header, KeyRecord, LEASE_SPACE, LeaseRecord, Record, ZNODE_SPACE, ZnodeRecord,
-};
+use crate::format::{Excluded, Header, LEASE_SPACE, LeaseRecord, Record, ZNODE_SPACE, ZnodeRecord};
 use crate::progress::Progress;
 use crate::scratch::Scratch;
 use crate::stored::{BaseRecords, ChangeEntries, ReadError, Stored};
@@ -39,10 +34,6 @@ pub(crate) struct Workspace {
     pub(crate) scratch: Scratch,
     pub(crate) memory_bytes: usize,
 }
-
-/// The prefixes of the keys and logs that an archive omits. They do not apply to users and roles.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Excluded(pub(crate) BTreeSet<Bytes>);
 
 /// The records of one revision, in the order of a backup.
 pub(crate) struct Fold {
@@ -76,16 +67,6 @@ impl Workspace {
     pub(crate) fn new(dir: PathBuf, stored: &Stored) -> Workspace {
         let scratch = Scratch::new(dir, stored.store.keys().is_some());
         Workspace { scratch, memory_bytes: MEMORY_BYTES }
-    }
-}
-
-impl Excluded {
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        is_excluded(&self.0, key)
-    }
-
-    pub(crate) fn covers(&self, record: &Record) -> bool {
-        matches!(record, Record::Key(KeyRecord { key, .. }) if self.contains(key))
     }
 }
 
@@ -272,15 +253,6 @@ impl Reduction<'_> {
             }
         })
     }
-}
-
-/// Returns whether `key` has one of `prefixes`, or stores a part of a log whose name has one.
-pub(crate) fn is_excluded<'a>(prefixes: impl IntoIterator<Item = &'a Bytes>, key: &[u8]) -> bool {
-    let is_in_log = |prefix: &Bytes| {
-        key.starts_with(LOG_KEYS)
-            && state::log_key_range(&KeyRange::prefix(prefix.clone())).contains(key)
-    };
-    key < RESERVED_KEYS && prefixes.into_iter().any(|it| key.starts_with(it) || is_in_log(it))
 }
 
 fn set_sort_key(out: &mut Vec<u8>, position: &(u8, Bytes)) {

@@ -13,7 +13,7 @@ use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use state::{CounterSource, LOG_KEYS, LogRecord};
 
 use self::block::{BlockReader, write_block};
-pub(crate) use self::omissions::Omissions;
+pub(crate) use self::omissions::{Excluded, Omissions, is_excluded};
 use self::record::RECORD_HEADER_BYTES_MAX;
 pub use self::record::{KeyRecord, LeaseRecord};
 pub(crate) use self::record::{LEASE_SPACE, Record, ZNODE_SPACE};

@@ -67,7 +67,7 @@ mod verify;
 const LONG_ABOUT: &str = "\
 Save, verify and restore backups.
 
-A backup is a consistent copy of all keys at one revision, taken while the cluster serves \
+A backup is a consistent copy of all keys and logs at one revision, taken while the cluster serves \
 requests. A backup includes logs, users, roles, etcd leases with their keys, and the znode tree, \
 but not sessions, locks, ephemeral keys or ephemeral znodes. For disaster recovery, restore it \
 into an empty cluster.
@@ -105,7 +105,7 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Save a consistent backup of all keys to a file or an object store
+    /// Save a consistent backup of all keys and logs to a file or an object store
     Save(save::Args),
     Follow(follow::Args),
     List(list::Args),

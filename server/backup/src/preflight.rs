@@ -13,13 +13,22 @@ use support::units::format_bytes;
 
 use crate::figures::NodeFigures;
 use crate::format::KeyRecord;
-use crate::logs::LogSummary;
 use crate::reserved;
 
 /// The approximate memory of a key in the index, if its name compresses well.
 pub const KEY_MEMORY_BYTES: u64 = 100;
 
 const OVERRIDE_HINT: &str = "--skip-capacity-check restores nevertheless";
+
+/// What restoring one log requires of the cluster.
+#[derive(Default)]
+pub(crate) struct LogNeeds {
+    /// A close upper bound on what a quota counts for the log.
+    pub(crate) size: Amount,
+    pub(crate) batch_bytes_max: usize,
+    pub(crate) has_fingerprint: bool,
+    pub(crate) retention: LogRetention,
+}
 
 /// The flags that say what a restore does with data that would otherwise stop it.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -136,8 +145,8 @@ impl Preflight {
     }
 
     /// Records the write of a log. `replaced` is the size of the log that it replaces.
-    pub(crate) fn add_log(&mut self, name: &Bytes, log: &LogSummary, replaced: Option<Amount>) {
-        let growth = log.size(name) - replaced.unwrap_or_default();
+    pub(crate) fn add_log(&mut self, name: &Bytes, log: &LogNeeds, replaced: Option<Amount>) {
+        let growth = log.size - replaced.unwrap_or_default();
         self.grow(name, growth);
         self.add_size(log.batch_bytes_max, || format!("a batch of log `{}`", escaped(name)));
         self.has_replacement |= replaced.is_some();
@@ -149,7 +158,7 @@ impl Preflight {
                 format!("cannot store the fingerprints of the producers of log `{}`", escaped(name))
             });
         }
-        self.add_retention(name, log.head.retention);
+        self.add_retention(name, log.retention);
     }
 
     /// Records the limits of a log in the backup.
@@ -379,8 +388,8 @@ mod tests {
     /// Regression: a cluster discarded the restored messages that exceeded the age limit.
     #[test]
     fn age_limit_needs_a_cluster_that_counts_it_from_the_restore() {
-        let (mut preflight, mut log) = (preflight(), LogSummary::default());
-        log.head.retention.age_ms = 1_000;
+        let retention = LogRetention { age_ms: 1_000, bytes: 0 };
+        let (mut preflight, log) = (preflight(), LogNeeds { retention, ..LogNeeds::default() });
         preflight.add_log(&"audit".into(), &log, None);
         assert!(problem(&preflight, &[("feature_level", 12)], false).contains("`audit`"));
         assert_eq!(problem(&preflight, &[("feature_level", 13)], false), "");

@@ -16,8 +16,9 @@ use state::{RELEASE_0_2_LEVEL, RESERVED_KEYS};
 use support::clock::Clock;
 
 use crate::figures::NodeFigures;
-use crate::fold::{Excluded, is_excluded};
-use crate::format::{Header, KeyRecord, LeaseRecord, Omissions, Record, Totals, Writer};
+use crate::format::{
+    Excluded, Header, KeyRecord, LeaseRecord, Omissions, Record, Totals, Writer, is_excluded,
+};
 use crate::import::Unfinished;
 use crate::plaintext::PlaintextArgs;
 use crate::progress::Progress;

@@ -20,9 +20,8 @@ use super::leases::Leases;
 use super::spool::Sealed;
 use super::znodes;
 use crate::catalog::ChangeFile;
-use crate::fold::is_excluded;
-use crate::format::KeyRecord;
 use crate::format::changes::{Change, ChangeHeader, ChangeWriter, Stamp};
+use crate::format::{KeyRecord, is_excluded};
 use crate::import::marker_key;
 
 /// A range of keys that one watch can cover.

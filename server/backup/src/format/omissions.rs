@@ -1,10 +1,13 @@
 //! What a backup omits, and the block in which format version 4 records that.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf, BufMut, Bytes};
 use ctl::connect::escaped;
-use protocol::KEY_BYTES_MAX;
+use protocol::{KEY_BYTES_MAX, KeyRange};
+use state::{LOG_KEYS, RESERVED_KEYS};
 
-use crate::fold::Excluded;
+use super::record::{KeyRecord, Record};
 
 const HAS_TREE: u8 = 1;
 const IS_PARTIAL: u8 = 2;
@@ -15,6 +18,20 @@ pub(crate) struct Omissions {
     /// Whether users, roles, quotas and znodes are missing, because the user could not read them.
     pub(crate) is_partial: bool,
     pub(crate) excluded: Excluded,
+}
+
+/// The prefixes of the keys and logs that an archive omits. They do not apply to users and roles.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Excluded(pub(crate) BTreeSet<Bytes>);
+
+impl Excluded {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        is_excluded(&self.0, key)
+    }
+
+    pub(crate) fn covers(&self, record: &Record) -> bool {
+        matches!(record, Record::Key(KeyRecord { key, .. }) if self.contains(key))
+    }
 }
 
 impl Omissions {
@@ -54,4 +71,13 @@ impl Omissions {
         }
         Some((Omissions { is_partial: flags & IS_PARTIAL != 0, excluded }, flags & HAS_TREE != 0))
     }
+}
+
+/// Returns whether `key` has one of `prefixes`, or stores a part of a log whose name has one.
+pub(crate) fn is_excluded<'a>(prefixes: impl IntoIterator<Item = &'a Bytes>, key: &[u8]) -> bool {
+    let is_in_log = |prefix: &Bytes| {
+        key.starts_with(LOG_KEYS)
+            && state::log_key_range(&KeyRange::prefix(prefix.clone())).contains(key)
+    };
+    key < RESERVED_KEYS && prefixes.into_iter().any(|it| key.starts_with(it) || is_in_log(it))
 }

@@ -5,7 +5,7 @@ use znode::{AclEntry, Mode, Permissions};
 use super::block::BLOCK_HEADER_BYTES;
 use super::fuzzing::{fix_checksums, omissions_of, read};
 use super::*;
-use crate::fold::Excluded;
+use crate::format::Excluded;
 
 const TRAILER_BYTES: usize = 24;
 

@@ -16,8 +16,7 @@ use state::{LOG_KEYS, LogRecord};
 
 use super::difference::{Applied, Backup, Kind, Recorder, Step, Steps};
 use crate::RETRY_TIMEOUT;
-use crate::fold::Excluded;
-use crate::format::{KeyRecord, Record};
+use crate::format::{Excluded, KeyRecord, Record};
 use crate::logs::{self, LogDecoder, LogRestorer, LogSummary, Part};
 use crate::preflight::{Preflight, nothing_restored};
 use crate::scratch::{Entries, Scratch, ScratchFile, ScratchWriter};
@@ -203,7 +202,7 @@ impl<'a> Collector<'a> {
                         replaced = Some(size);
                     }
                 }
-                preflight.add_log(name, summary, replaced);
+                preflight.add_log(name, &summary.needs(name), replaced);
             }
             recorder.push(&Step { kind, name: name.clone(), seen: 0, changes: Vec::new() })?;
         }

@@ -10,7 +10,7 @@ use state::{Amount, LOG_KEYS, RESERVED_KEYS};
 use support::text::counted;
 
 use super::decoder::{Head, Part};
-use crate::preflight::amount;
+use crate::preflight::{LogNeeds, amount};
 
 /// The size of the key of a batch or a mark, without the log's name.
 const KEY_BYTES: usize = LOG_KEYS.len() + 23;
@@ -64,9 +64,14 @@ impl LogSummary {
         self.bytes += bytes;
     }
 
-    /// Returns a close upper bound on what a quota counts for this log under `name`.
-    pub(crate) fn size(&self, name: &[u8]) -> Amount {
-        amount(self.keys, self.keys * (KEY_BYTES + name.len()) + self.bytes)
+    /// Returns what restoring this log under `name` requires.
+    pub(crate) fn needs(&self, name: &[u8]) -> LogNeeds {
+        LogNeeds {
+            size: amount(self.keys, self.keys * (KEY_BYTES + name.len()) + self.bytes),
+            batch_bytes_max: self.batch_bytes_max,
+            has_fingerprint: self.has_fingerprint,
+            retention: self.head.retention,
+        }
     }
 
     /// Returns whether a log in the cluster is equal to this one, apart from its messages.
@@ -105,7 +110,10 @@ pub(crate) fn describe(status: &LogStatus) -> String {
     let (name, messages) = (escaped(&status.name), counted(status.messages, "message"));
     let age = match status.retention.age_ms {
         0 => String::new(),
-        age_ms => format!("; its age limit discards them in {} s", age_ms.div_ceil(1_000)),
+        age_ms => format!(
+            "; its age limit discards them in {} s, unless you remove it with `holdfast log retain`",
+            age_ms.div_ceil(1_000)
+        ),
     };
     format!("log `{name}` now holds {messages}{age}")
 }

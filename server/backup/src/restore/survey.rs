@@ -94,7 +94,7 @@ impl Survey {
         if summary.head.is_restoring {
             return logs::check_unfinished(&name, preflight.args());
         }
-        preflight.add_log(&name, &summary, None);
+        preflight.add_log(&name, &summary.needs(&name), None);
         self.log = Some(name);
         Ok(())
     }
