@@ -52,8 +52,9 @@ skipped. A second command with the same name makes the first one fail with `fenc
 With --follow and --as, the command appends each line of FILE exactly once, prints no positions, \
 and waits for more lines, also through an outage. A new producer starts at the beginning of FILE. \
 The cluster stores the place in the file with each batch, so the next run continues there, even \
-after several rotations by renaming or by `copytruncate`. If unread lines may have been deleted or \
-compressed, the command fails unless --skip-missed is given.";
+after several rotations by renaming or by `copytruncate`. If unread lines may have been deleted, \
+compressed or given a name that --rotated does not match, the command fails unless --skip-missed is \
+given. A file that replaces FILE is new, and is appended from its beginning.";
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -45,8 +45,8 @@ pub(super) struct FollowArgs {
     #[arg(long, value_name = "FILE", requires = "producer", group = "by_line")]
     #[arg(conflicts_with_all = ["value", "after", "complete"])]
     follow: Option<PathBuf>,
-    /// The paths of the rotated files, with * for the number or date, such as 'old/app-*.log'
-    /// [default: FILE.*, FILE-* and FILE_*]
+    /// The paths of the rotated files, such as 'old/app-*.log' or app.old; * matches only a number
+    /// or a date [default: FILE.*, FILE-* and FILE_*]
     #[arg(long, value_name = "PATTERN", requires = "follow", value_parser = Pattern::parse)]
     rotated: Option<Pattern>,
     /// Continue with the next file if unread lines may have been deleted or compressed

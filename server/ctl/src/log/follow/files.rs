@@ -276,7 +276,7 @@ impl Listing {
 fn sort(rotated: &mut [Entry]) {
     rotated.sort_by(|one, other| one.numbers.cmp(&other.numbers));
     if rotated.iter().all(|entry| entry.counter().is_some()) {
-        let rises = matches!(rotated, [low, .., high] if low.created < high.created && low.modified < high.modified);
+        let rises = matches!(rotated, [low, .., high] if low.created < high.created && low.modified <= high.modified);
         if !rises {
             rotated.reverse();
         }

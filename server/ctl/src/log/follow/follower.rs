@@ -342,6 +342,14 @@ impl Follower {
                 format!("the file that was rotated after {} is gone", listing.rotated[at].name())
             });
         }
+        // Other files with such a name may have come and gone since the last poll.
+        if let State::Reading(reader) = &self.state
+            && !listing.has(reader.place().file)
+            && reader.has_name()?
+        {
+            let name = self.files.name();
+            gap.get_or_insert(format!("{name} was rotated to an unknown name"));
+        }
         Ok(Some((next, gap)))
     }
 }

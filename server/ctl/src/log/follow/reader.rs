@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -78,6 +78,11 @@ impl Reader {
 
     pub(super) fn modified(&self) -> Result<Duration, Failure> {
         self.file.metadata().map(|it| modified(&it)).map_err(|it| cannot_read(&self.name, &it))
+    }
+
+    /// Returns whether the file still has a name in any directory.
+    pub(super) fn has_name(&self) -> Result<bool, Failure> {
+        self.file.metadata().map(|it| it.nlink() > 0).map_err(|it| cannot_read(&self.name, &it))
     }
 
     pub(super) fn read(&mut self) -> Result<Read, Failure> {

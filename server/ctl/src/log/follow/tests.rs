@@ -440,3 +440,14 @@ fn one_lost_file_between_two_rotated_ones_is_a_gap() {
     shipper.shell("rm app.log.2");
     shipper.expect_gap("b", "after `app.log.3` is gone");
 }
+
+/// Regression: a running follower silently skipped the files between two polls if it could not list them.
+#[test]
+fn rotation_to_an_unknown_name_is_a_gap_also_for_a_running_follower() {
+    let mut shipper = Shipper::started();
+    shipper.shell("echo b >> app.log; mv app.log app.1.log; echo c > app.log");
+    shipper.shell("mv app.log app.2.log; echo d > app.log");
+    shipper.expect_gap("b", "rotated to an unknown name");
+    (shipper.skips_missed, shipper.pattern) = (false, Some("app.*.log"));
+    assert_eq!(shipper.ship(), "c d");
+}
