@@ -72,9 +72,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         },
     )?;
     if args.range.has_only_start() && !args.to_end {
-        return Err(Failure::usage("--from needs the end of the range; nothing was deleted").hint(
-            "add --to B, or --to-end to delete all later keys; `holdfast del KEY` deletes one key",
-        ));
+        return Err(Failure::usage("--from needs the end of the range; nothing was deleted")
+            .hint("add --to B, or --to-end to delete all later keys; a single key needs no flag"));
     }
     let key = args.key.map(bytes_of);
     let reply = block_on(async {

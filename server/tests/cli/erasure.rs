@@ -38,7 +38,7 @@ fn write_delete_and_compact(node: &mut Node) {
     node.put("overwritten", "public");
     node.run(&["del", "--prefix", "gone/"]).expect(0, &[]);
     let revision = node.put("erased", "1");
-    node.run(&["compact", &revision.to_string()]).expect(0, &[]);
+    node.run(&["compact", "--force", &revision.to_string()]).expect(0, &[]);
 }
 
 /// Without this step, a new member receives the old log or an old checkpoint.

@@ -186,5 +186,5 @@ fn wal_dump_shows_the_operations_of_a_transaction() {
     assert!(lines.windows(expected.len()).any(|lines| lines == expected), "{text}");
     let lines = dump("json").json_lines();
     let then = lines.iter().map(|line| &line["operations"][0]["then"]).find(|then| then.is_array());
-    assert_eq!(then.unwrap()[1]["key"], "town");
+    assert_eq!(then.unwrap()[2]["key"], "town");
 }

@@ -192,6 +192,10 @@ impl<S: Source> Delivery<S> {
                 () = self.drain_after_stop(&progress) => {}
             }
         }
+        if !waits {
+            // The printer counts a write only after the next program may have read it.
+            progress.printer.finish(Vec::new()).await;
+        }
         let committed = match progress.position() {
             Ok(Some(position)) => self.commit_after_stop(position).await,
             other => other.map(drop),

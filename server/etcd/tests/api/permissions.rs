@@ -183,6 +183,9 @@ impl Target<'_> {
             let grant = Grant { verbs, over, start: b"app/", end: Some(b"app0") };
             records.push(put(Record::Grant { role: "app", grant }, ""));
         }
+        let (verbs, over) = (Verbs::of([Verb::Manage]), ResourceKind::Keys);
+        let grant = Grant { verbs, over, start: b"app/", end: Some(b"app0") };
+        records.push(put(Record::Grant { role: "app", grant }, ""));
         for who in &Who::ALL[1..] {
             let (user, role) = (&who.name(), if *who == Who::Owner { "app" } else { ADMIN_ROLE });
             records.push(put(Record::User(user), HASH));

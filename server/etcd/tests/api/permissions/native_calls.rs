@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use protocol::{
     Append, BulkRequest, Consistency, ErrorCode, Expect, IfNotLeader, ImportBatch, ImportStep,
     KeyRange, LockMode, LogAction, LogRead, LogRequest, LogRetention, LogStart, LogWrite,
-    MemberChange, Operation, Origin, Request, Response, Scan, StreamRequest, Wait, Watch, frame,
-    kind,
+    MemberChange, Operation, Origin, Request, Response, RetentionChange, Scan, StreamRequest, Wait,
+    Watch, frame, kind,
 };
 use service::native::Connection;
 
@@ -118,18 +118,28 @@ fn keys(name: &'static str) -> Vec<Request> {
 }
 
 /// The requests that need a permission for the name of one log.
-fn logs(name: &'static str) -> [LogRequest; 4] {
-    [
-        LogRequest::Write(LogWrite::new(name, [LogAction::Delete])),
-        LogRequest::Write(LogWrite::new(name, [LogAction::Retain(LogRetention::default())])),
+fn logs(name: &'static str) -> [LogRequest; 9] {
+    let write = |action| LogRequest::Write(LogWrite::new(name, [action]));
+    let read = |consumer| {
         LogRequest::Read(LogRead {
             log: name.into(),
             id: 0,
             start: LogStart::End,
             wait: false,
-            consumer: None,
-        }),
+            consumer,
+        })
+    };
+    let change = RetentionChange { age_ms: Some(0), bytes: None };
+    [
+        write(LogAction::Delete),
+        write(LogAction::Retain(LogRetention::default())),
+        write(LogAction::Limit(change)),
+        write(LogAction::OpenAt { name: "consumer".into(), position: 1 }),
+        read(None),
+        read(Some(("consumer".into(), 1))),
         LogRequest::List(KeyRange::prefix(name)),
+        LogRequest::Producers { log: name.into(), names: KeyRange::all() },
+        LogRequest::Preview { log: name.into(), change },
     ]
 }
 
