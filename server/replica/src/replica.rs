@@ -133,6 +133,8 @@ pub struct Replica<D: Disk, O: Outbox> {
     key_expiry: KeyExpiry,
     logs: LogUpkeep,
     cursor_order: CursorOrder,
+    /// The engine's log start, while Raft does not know yet that this entry was durable.
+    unreported_log_start: Option<raft::LogId>,
     notifier: Notifier,
     availability: AvailabilityMonitor,
     freshness: Freshness,
@@ -232,6 +234,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             key_expiry: KeyExpiry::default(),
             logs: LogUpkeep::new(entry_bytes_max),
             cursor_order: CursorOrder::default(),
+            unreported_log_start: None,
             notifier: Notifier::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes)
                 .with_disk_bytes(options.disk_bytes),

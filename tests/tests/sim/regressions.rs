@@ -203,6 +203,12 @@ const ALL: &[Regression] = &[
         story: "an injected bit flip in a key's lease decided a transaction on one node, and the \
                 checker expected that node's watchers to get the events of the intact nodes",
     },
+    Regression {
+        seed: 1_799_173_099,
+        profile: "clocks",
+        story: "a follower with a full disk purged the first entries of a write that was only \
+                partly durable, and failed an assertion of Raft",
+    },
 ];
 
 #[test]

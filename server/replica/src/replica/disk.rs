@@ -28,11 +28,21 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
+    /// Tells Raft of a purge once it knows that the purged entries were durable. On a full disk, the
+    /// engine can checkpoint and purge the first entries of a write whose last ones wait for space.
+    fn report_log_start(&mut self) {
+        let durable = self.raft.durable_index();
+        if let Some(start) = self.unreported_log_start.take_if(|start| start.index <= durable) {
+            self.raft.purged(start);
+        }
+    }
+
     fn handle_engine_event(&mut self, event: Event) -> Result<(), ReplicaError> {
         match event {
             Event::Durable { write } => {
                 self.stage_times.durable(LogIndex(self.engine.durable().0.index), self.now);
                 self.raft.wrote(WriteNumber(write));
+                self.report_log_start();
             }
             Event::Entries { id: TAIL_READ_ID, result } => {
                 self.freshness.handle_tail(&self.state.read(), result);
@@ -87,7 +97,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Event::CheckpointBytes { id, result } => {
                 self.snapshots.handle_checkpoint_read(&mut context!(self), id, result);
             }
-            Event::LogStart { log_start } => self.raft.purged(log_id_of(log_start)),
+            Event::LogStart { log_start } => {
+                self.unreported_log_start = Some(log_id_of(log_start));
+                self.report_log_start();
+            }
             Event::Repaired { faulty } => {
                 tracing::info!(faulty, "damaged entries of the log are repaired");
             }
