@@ -182,7 +182,7 @@ impl Core {
                 let batch = EventBatch::decode(Bytes::copy_from_slice(body))?;
                 self.conn_mut(conn).take_sent(now, request_id);
                 self.record_success(now, conn);
-                self.handle_progress_poll(now, id, &batch);
+                self.handle_progress_poll(now, conn, id, &batch);
             }
             // The stream is being canceled, and the node sent this batch before it read the cancel
             // request.

@@ -398,12 +398,24 @@ impl Core {
     }
 
     /// Handles the response to the extra poll that checks whether a watch has caught up.
-    pub(super) fn handle_progress_poll(&mut self, now: Micros, id: WatchId, batch: &EventBatch) {
+    pub(super) fn handle_progress_poll(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        id: WatchId,
+        batch: &EventBatch,
+    ) {
         self.stop_progress_poll(id);
-        // If there are events, the long poll is about to deliver them, and the poll after it
-        // answers the progress request.
         if batch.is_empty() && !batch.more {
-            self.report_progress(now, id, batch.upto);
+            return self.report_progress(now, id, batch.upto);
+        }
+        // A long poll on this connection is about to deliver the events, and the poll after it
+        // answers the progress request. A long poll on another node may be cut off from them.
+        let call = self.watches.get_mut(id).call.and_then(|ticket| self.pending.get(ticket.0));
+        if call.and_then(|call| call.sent_on).is_some_and(|(waiting_on, _)| waiting_on != conn) {
+            self.stop_watch_calls(now, id);
+            self.start_watch_call(now, id);
+            self.send_waiting(now);
         }
     }
 

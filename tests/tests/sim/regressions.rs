@@ -209,6 +209,12 @@ const ALL: &[Regression] = &[
         story: "a follower with a full disk purged the first entries of a write that was only \
                 partly durable, and failed an assertion of Raft",
     },
+    Regression {
+        seed: 1_799_173_273,
+        profile: "chaos",
+        story: "a watch kept its long poll on a node that was cut off, although its progress poll \
+                had found events on the new leader",
+    },
 ];
 
 #[test]
