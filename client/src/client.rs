@@ -20,9 +20,9 @@ use protocol::{
 use crate::clock::{Clock, within};
 use crate::core::{Core, SessionKey, Target, reads_state, stand_in};
 use crate::driver::Driver;
-use crate::log::Producers;
 use crate::login::ReloadableLogin;
 use crate::options::{ClientOptions, ReadFrom};
+use crate::producers::Producers;
 use crate::shared::{CallKind, Reply, Shared, Submission, Timeout, closed};
 use crate::tls::Tls;
 use crate::{Error, Result};

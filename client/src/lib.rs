@@ -76,6 +76,7 @@ mod login;
 mod mutant;
 mod options;
 mod pipeline;
+mod producers;
 mod resolver;
 mod revisions;
 mod session;

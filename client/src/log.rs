@@ -6,10 +6,7 @@
 mod call;
 mod consumer;
 mod producer;
-mod producers;
-mod queue;
 mod reader;
-mod receipt;
 mod resumption;
 mod sender;
 
@@ -24,13 +21,12 @@ use protocol::{
 
 pub use self::consumer::{Commit, Consumer};
 pub use self::producer::{Producer, ProducerOptions};
-pub(crate) use self::producers::Producers;
 pub use self::reader::{LogReader, Message};
-pub use self::receipt::Receipt;
 pub use self::resumption::Resumption;
 use crate::Result;
 use crate::borrowed::copy;
 use crate::client::Client;
+pub use crate::producers::receipt::Receipt;
 use crate::session::Session;
 
 /// A handle to a log, created by [`Client::log`] or [`Session::log`].

@@ -12,12 +12,12 @@ use protocol::{
 };
 
 use super::call::{self, Cursor};
-use super::queue::{Channel, SEALED_MAX, wake_sender};
-use super::receipt::Receipt;
 use super::resumption::Resumption;
 use super::sender::Sender;
 use crate::borrowed::copy;
 use crate::client::Client;
+use crate::producers::queue::{Channel, SEALED_MAX, wake_sender};
+use crate::producers::receipt::Receipt;
 use crate::{Error, Result};
 
 /// The size at which a batch is full, in bytes. Two batches fit into one page of a reader.

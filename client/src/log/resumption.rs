@@ -4,8 +4,8 @@ use std::fmt;
 
 use protocol::{ErrorCode, Fingerprint};
 
-use super::queue::Channel;
 use crate::Result;
+use crate::producers::queue::Channel;
 
 /// Compares the first messages of an input with those that a named producer has stored. Created by
 /// [`Producer::resumption`](crate::Producer::resumption).

@@ -20,8 +20,8 @@ use protocol::{
 use tokio::time::{Instant, sleep};
 
 use super::call::{self, Cursor, Started};
-use super::queue::{Channel, Sealed};
 use crate::client::Client;
+use crate::producers::queue::{Channel, Sealed};
 use crate::shared::closed;
 use crate::{Error, Result};
 

@@ -14,6 +14,7 @@ pub mod connect;
 pub mod count;
 pub mod date;
 pub mod del;
+mod delivery;
 pub mod elect;
 mod escape;
 pub mod events;

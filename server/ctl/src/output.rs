@@ -16,9 +16,6 @@ use crate::escape::escaped;
 use crate::outcome::Failure;
 use crate::table::Table;
 
-pub(crate) mod delivery;
-mod destination;
-
 /// The output format of a single result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Format {

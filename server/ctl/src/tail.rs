@@ -10,10 +10,10 @@ use support::json::Values;
 use support::json::insert_bytes;
 
 use crate::connect::{ConnectArgs, block_on, bytes_of, escaped, revision_arg, word_parser};
+use crate::delivery::{self, DeliveryArgs, Page, Source};
 use crate::events::{RetryingWatch, change, wait_if_unavailable};
 use crate::leases::LeaseCache;
 use crate::outcome::{Exit, Failure};
-use crate::output::delivery::{self, DeliveryArgs, Page, Source};
 use crate::output::{Output, OutputArgs, json_text, notice};
 
 const LONG_ABOUT: &str = "\

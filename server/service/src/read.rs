@@ -569,6 +569,11 @@ fn item_ref<'a>(item: &StoredItem<'_>, value: &'a [u8]) -> ItemRef<'a> {
     ItemRef { value, create_revision, mod_revision, version, session: end.to_word() }
 }
 
+/// Returns the fetch after which a paused transaction's reply continues.
+fn fetch_for_transaction(record: TxnRecord, missing: page::MissingValues) -> Box<Fetch> {
+    Fetch::new(Partial::Transaction(record), missing)
+}
+
 #[cfg(test)]
 mod tests {
     use protocol::{Consistency, Operation, OperationResult, Property, Relation};

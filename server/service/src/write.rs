@@ -291,7 +291,10 @@ fn plan_transaction(
 /// Returns the writer for a native transaction. Its command has reads only if they may abort it, and
 /// not during an upgrade, which must refuse no request that the earlier release accepts.
 fn writer_for(operations: &[Operation], reachable_level: u16) -> OperationWriter {
-    if reachable_level >= RELEASE_0_2_LEVEL && needs_whole_reads(operations) {
+    if reachable_level >= RELEASE_0_2_LEVEL
+        && needs_whole_reads(operations)
+        && !ReadOnlyTxn::accepts(operations)
+    {
         OperationWriter::with_page_checks(results_bytes(operations))
     } else {
         OperationWriter::default()

@@ -46,6 +46,7 @@ mod lock;
 mod log_format;
 mod log_view;
 mod machine;
+mod manage_grant;
 mod metadata;
 mod operation;
 mod outcome;

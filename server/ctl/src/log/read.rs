@@ -10,9 +10,9 @@ use support::json::insert_bytes;
 
 use super::target::{LogArgs, has_consumer, name_arg, start_arg};
 use crate::date::parse_time;
+use crate::delivery::{self, DeliveryArgs, Page, Source};
 use crate::events::wait_if_unavailable;
 use crate::outcome::{Exit, Failure};
-use crate::output::delivery::{self, DeliveryArgs, Page, Source};
 use crate::output::{Escaping, Format, json_text, notice};
 
 /// The limits of one page of output.

@@ -5,12 +5,13 @@
 
 use bytes::Bytes;
 use engine::{Pin, ReadError, ValueRequest};
-use protocol::{Certainty, Error, ErrorCode, Item, OperationResult, RangeItem, Response};
+use protocol::{Certainty, Error, ErrorCode, Item, Response};
 
 use super::errors::explain;
 use super::kv::KvQuery;
 use super::log_page::UnfinishedPage;
 use super::page::MissingValues;
+use super::transaction::for_each_read;
 use super::{Query, Step, TxnRecord};
 use crate::api::op_result::OpResult;
 use crate::api::znodes::ZnodeReply;
@@ -154,22 +155,5 @@ fn for_each_item(reply: &mut Response, visit: &mut dyn FnMut(&mut Item)) {
         }
         Response::Transaction { results, .. } => for_each_read(results, visit),
         _ => unreachable!("only these replies have items"),
-    }
-}
-
-pub(super) fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnMut(&mut Item)) {
-    for result in results {
-        match result {
-            OperationResult::If { results, .. } => for_each_read(results, visit),
-            OperationResult::Read { items, .. } => {
-                for RangeItem { item, .. } in items {
-                    visit(item);
-                }
-            }
-            OperationResult::Done
-            | OperationResult::Deleted(_)
-            | OperationResult::Added(_)
-            | OperationResult::Created(_) => {}
-        }
     }
 }

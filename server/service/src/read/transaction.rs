@@ -14,18 +14,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::ValueRequest;
 use protocol::{
-    ChangePosition, Error, IfNotLeader, Operation, OperationResult, RangeItem, Response, Scan,
-    record_key,
+    ChangePosition, Error, IfNotLeader, Item, Operation, OperationResult, RangeItem, Response,
+    Scan, record_key,
 };
 use state::{ChangeRef, CommandRef, Outcome};
 
 use super::errors::{abort_error, revision_error};
-use super::fetch::{Fetch, Partial, for_each_read};
 use super::page::{Page, PageSize};
 use super::range::RangeEnd;
 use super::walker::{Evaluation, ResultBuilder, Walker};
 use super::whole_reads::{needs_whole_reads, results_bytes};
-use super::{Query, Reply, Step, Usage, View};
+use super::{Query, Reply, Step, Usage, View, fetch_for_transaction};
 
 /// An applied transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -258,7 +257,7 @@ impl View<'_> {
         record.paused = Some(Box::new(Paused { walker, results, progress, size: page.size() }));
         Ok(match page.into_missing(self.reader) {
             None => Step::Unfinished(Query::Transaction(record)),
-            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Transaction(record), missing)),
+            Some(missing) => Step::NeedsValues(fetch_for_transaction(record, missing)),
         })
     }
 }
@@ -364,5 +363,22 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         *last_key = None;
         let items = if items.is_empty() { found } else { items.drain(..).chain(found).collect() };
         Ok(Evaluation::Result(OperationResult::Read { items, more: end != RangeEnd::Exhausted }))
+    }
+}
+
+pub(super) fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnMut(&mut Item)) {
+    for result in results {
+        match result {
+            OperationResult::If { results, .. } => for_each_read(results, visit),
+            OperationResult::Read { items, .. } => {
+                for RangeItem { item, .. } in items {
+                    visit(item);
+                }
+            }
+            OperationResult::Done
+            | OperationResult::Deleted(_)
+            | OperationResult::Added(_)
+            | OperationResult::Created(_) => {}
+        }
     }
 }

@@ -6,8 +6,6 @@
 
 use protocol::{Operation, SEQUENTIAL_DIGITS};
 
-use super::transaction::ReadOnlyTxn;
-
 /// Maximum encoded size of the fixed fields in the result of one transaction operation.
 const RESULT_BYTES: usize = 9;
 
@@ -21,11 +19,11 @@ struct Reads {
     has_unlimited_range: bool,
 }
 
-/// Returns whether the transaction may write, and has a read without a limit that may not fit.
+/// Returns whether a transaction that writes has a read without a limit that may not fit.
 pub(crate) fn needs_whole_reads(operations: &[Operation]) -> bool {
     let Reads { count_max, has_unlimited, has_unlimited_range } = Reads::of(operations);
     // The first key of a reply always fits.
-    (has_unlimited_range || has_unlimited && count_max > 1) && !ReadOnlyTxn::accepts(operations)
+    has_unlimited_range || has_unlimited && count_max > 1
 }
 
 /// Returns the maximum encoded size of the operations' results. Items returned by read operations

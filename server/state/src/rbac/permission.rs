@@ -4,11 +4,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use protocol::{CursorKind, ImportChange, Lifetime, Subject};
+use protocol::{CursorKind, Lifetime, Subject};
 
-use super::record::Record;
 use crate::command::{CommandRef, LockNames};
-use crate::import::import_changes;
 use crate::lease::LeaseCommand;
 use crate::level::{RELEASE_0_2_LEVEL, SUPPORTED_LEVEL};
 use crate::log_format::{LOG_KEYS, Part};
@@ -200,25 +198,6 @@ impl<'a> CommandRef<'a> {
             | CommandRef::SessionExpire { .. }
             | CommandRef::LockCancel { .. } => denial(Permission::ADMIN),
         }
-    }
-
-    /// Returns whether the command may store a grant with [`Verb::Manage`].
-    pub(crate) fn grants_manage(&self) -> bool {
-        let is_grant = |key: &[u8]| {
-            matches!(Record::of(key), Some(Record::Grant { grant, .. })
-                if grant.verbs.has(Verb::Manage))
-        };
-        if let CommandRef::Transaction { operations } = *self {
-            return Operations::new(operations, 0).walk().any(
-                |placed| matches!(placed.operation, Operation::Put { key, .. } if is_grant(key)),
-            );
-        }
-        if let CommandRef::Import { changes, .. } = *self {
-            return import_changes(changes)
-                .any(|it| matches!(it.change, ImportChange::Put { key, .. } if is_grant(key)));
-        }
-        matches!(*self, CommandRef::Put { key, .. }
-            | CommandRef::CompareAndSet { key, value: Some(_), .. } if is_grant(key))
     }
 
     /// Iterates over the sessions to which the command attaches ephemeral keys.

@@ -20,7 +20,7 @@ pub struct Receipt {
 
 /// What all receipts of a batch share.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     /// The position of the batch's first message.
     first: OnceLock<Result<u64>>,
     wakers: Mutex<Vec<Waker>>,
@@ -28,7 +28,7 @@ pub(super) struct Outcome {
 
 impl Receipt {
     #[inline]
-    pub(super) fn new(outcome: &Arc<Outcome>, index: u64) -> Receipt {
+    pub(crate) fn new(outcome: &Arc<Outcome>, index: u64) -> Receipt {
         Receipt { outcome: Arc::clone(outcome), index, slot: None }
     }
 
@@ -67,7 +67,7 @@ impl fmt::Debug for Receipt {
 
 impl Outcome {
     /// Completes the batch's receipts, unless they are complete.
-    pub(super) fn set(&self, first: Result<u64>) {
+    pub(crate) fn set(&self, first: Result<u64>) {
         self.first.get_or_init(|| first);
         let wakers = mem::take(&mut *self.wakers());
         wakers.into_iter().for_each(Waker::wake);

@@ -8,8 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::queue::Channel;
+use self::queue::Channel;
 use crate::Error;
+
+pub(crate) mod queue;
+pub(crate) mod receipt;
 
 #[derive(Default)]
 pub(crate) struct Producers {
@@ -53,14 +56,14 @@ impl Producers {
     }
 
     /// Creates and lists the channel of a new producer.
-    pub(super) fn add(&self, log: Bytes, checksum: Option<u32>) -> Arc<Channel> {
+    pub(crate) fn add(&self, log: Bytes, checksum: Option<u32>) -> Arc<Channel> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let channel = Arc::new(Channel::new(id, log, checksum));
         self.lock().insert(id, Arc::clone(&channel));
         channel
     }
 
-    pub(super) fn remove(&self, channel: &Channel) {
+    pub(crate) fn remove(&self, channel: &Channel) {
         self.lock().remove(&channel.id);
     }
 

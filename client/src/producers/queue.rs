@@ -15,63 +15,63 @@ use super::receipt::{Outcome, Receipt};
 use crate::{Error, Result};
 
 /// The number of full batches that may wait behind the ones in flight.
-pub(super) const SEALED_MAX: usize = 4;
+pub(crate) const SEALED_MAX: usize = 4;
 
 /// What a producer shares with its sender and its client.
-pub(super) struct Channel {
+pub(crate) struct Channel {
     /// Identifies the channel among those of its client.
-    pub(super) id: u64,
-    pub(super) log: Bytes,
+    pub(crate) id: u64,
+    pub(crate) log: Bytes,
     queue: Mutex<Queue>,
     /// Notified when the sender takes a sealed batch, or fails.
-    pub(super) room: Notify,
+    pub(crate) room: Notify,
     /// Set when the sender has ended.
-    pub(super) end: Arc<Outcome>,
+    pub(crate) end: Arc<Outcome>,
 }
 
 /// The messages that are not in flight yet.
 #[derive(Default)]
-pub(super) struct Queue {
-    pub(super) open: BatchBuilder,
+pub(crate) struct Queue {
+    pub(crate) open: BatchBuilder,
     open_outcome: Arc<Outcome>,
     /// The source of the open batch's last message.
     open_source: Vec<u8>,
     /// The checksum of a named producer's messages before the open batch, if it is known.
-    pub(super) checksum: Option<u32>,
-    pub(super) sealed: VecDeque<Sealed>,
+    pub(crate) checksum: Option<u32>,
+    pub(crate) sealed: VecDeque<Sealed>,
     /// The outcome of the batch that was sealed last.
     latest: Option<Arc<Outcome>>,
     /// The sender's waker, unless the sender has been woken since it last looked at the queue.
-    pub(super) sender: Option<Waker>,
+    pub(crate) sender: Option<Waker>,
     /// Whether nothing is in flight, so that the sender waits for any message.
-    pub(super) is_idle: bool,
-    pub(super) is_closed: bool,
-    pub(super) failure: Option<Error>,
+    pub(crate) is_idle: bool,
+    pub(crate) is_closed: bool,
+    pub(crate) failure: Option<Error>,
     /// The number of messages that have failed.
-    pub(super) unsent: u64,
+    pub(crate) unsent: u64,
 }
 
-pub(super) struct Sealed {
-    pub(super) bytes: Bytes,
-    pub(super) count: u64,
+pub(crate) struct Sealed {
+    pub(crate) bytes: Bytes,
+    pub(crate) count: u64,
     /// The fingerprint of the producer's messages up to the end of this batch.
-    pub(super) fingerprint: Option<Fingerprint>,
-    pub(super) outcome: Arc<Outcome>,
+    pub(crate) fingerprint: Option<Fingerprint>,
+    pub(crate) outcome: Arc<Outcome>,
 }
 
 impl Channel {
-    pub(super) fn new(id: u64, log: Bytes, checksum: Option<u32>) -> Channel {
+    pub(crate) fn new(id: u64, log: Bytes, checksum: Option<u32>) -> Channel {
         let queue = Mutex::new(Queue { checksum, ..Queue::default() });
         Channel { id, log, queue, room: Notify::new(), end: Arc::default() }
     }
 
     #[inline]
-    pub(super) fn lock(&self) -> MutexGuard<'_, Queue> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until all messages that have been accepted so far are stored.
-    pub(super) async fn flush(&self) -> Result<()> {
+    pub(crate) async fn flush(&self) -> Result<()> {
         let latest = {
             let mut queue = self.lock();
             if let Some(failure) = &queue.failure {
@@ -93,7 +93,7 @@ impl Channel {
     }
 
     /// Accepts no further message. Returns a future that is ready when the sender has ended.
-    pub(super) fn close(&self) -> Receipt {
+    pub(crate) fn close(&self) -> Receipt {
         let mut queue = self.lock();
         queue.is_closed = true;
         wake_sender(queue);
@@ -103,7 +103,7 @@ impl Channel {
 
 impl Queue {
     #[inline]
-    pub(super) fn push(&mut self, message: &[u8], source: &[u8]) -> Receipt {
+    pub(crate) fn push(&mut self, message: &[u8], source: &[u8]) -> Receipt {
         let receipt = Receipt::new(&self.open_outcome, self.open.count());
         self.open.push(message);
         self.open_source.clear();
@@ -114,12 +114,12 @@ impl Queue {
     }
 
     /// Returns whether the producer has accepted a message.
-    pub(super) fn has_accepted(&self) -> bool {
+    pub(crate) fn has_accepted(&self) -> bool {
         self.latest.is_some() || self.open.count() > 0
     }
 
     /// Seals the open batch if it has a message, and opens one with memory for `capacity` bytes.
-    pub(super) fn seal(&mut self, capacity: usize) {
+    pub(crate) fn seal(&mut self, capacity: usize) {
         let count = self.open.count();
         if count > 0 {
             let batch = mem::replace(&mut self.open, BatchBuilder::with_capacity(capacity));
@@ -135,7 +135,7 @@ impl Queue {
 }
 
 /// Releases the mutex, and then wakes the sender.
-pub(super) fn wake_sender(mut queue: MutexGuard<'_, Queue>) {
+pub(crate) fn wake_sender(mut queue: MutexGuard<'_, Queue>) {
     queue.is_idle = false;
     let sender = queue.sender.take();
     drop(queue);

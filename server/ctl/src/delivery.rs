@@ -15,13 +15,15 @@ use protocol::ErrorCode;
 use rustix::process::Signal;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::destination::Destination;
-use super::{Escaping, notice, reader_gone};
+use self::destination::Destination;
 use crate::exec::child::{self, ChildExit, exit_by_signal};
 use crate::outcome::{Exit, Failure};
+use crate::output::{Escaping, notice, reader_gone};
 use crate::printer::Printer;
 use crate::signals::{Signals, exit_of};
 use crate::timing::{CURSOR_INTERVAL, LOCAL_POLL_INTERVAL};
+
+mod destination;
 
 /// How long a stopping command waits for the next program to read more, and for its last commit.
 const STALL_MAX: Duration = Duration::from_secs(5);
