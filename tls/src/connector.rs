@@ -56,6 +56,7 @@ impl Connector {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let material = self.credentials.current().await;
         let connector = TlsConnector::from(material.client_config(self.remote));
-        material.stream(TlsStream::Client(connector.connect(name, stream).await?))
+        self.credentials
+            .stream(&material, TlsStream::Client(connector.connect(name, stream).await?))
     }
 }

@@ -1,17 +1,23 @@
 //! Credentials that are reloaded when their files change.
 //!
 //! A reload is rejected if it would introduce a new error. The previous files then remain in use.
+//! On a node, a reload that removes a CA closes the connections that depended on it.
 
 use std::fmt;
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
 
 use crate::files::{FileError, IdentityFiles, Problem, Severity};
 use crate::material::{Material, Sources};
+use crate::revocable::{Revocable, Watch, Watches};
 use crate::revocations::Revocations;
 use crate::stamps::{Stamps, Throttle};
+use crate::stream::Stream;
 use crate::verify::Role;
 
 /// A certificate, its key and a CA file. Clones share the loaded state.
@@ -22,6 +28,7 @@ struct Shared {
     sources: Sources,
     throttle: Throttle,
     state: Mutex<State>,
+    watches: Watches,
 }
 
 struct State {
@@ -66,7 +73,8 @@ impl Credentials {
         let loaded = Stamps::of(sources.files());
         let material = Arc::new(sources.load()?);
         let state = Mutex::new(State { material, loaded, rejected: Stamps::default() });
-        Ok(Credentials(Arc::new(Shared { sources, throttle: Throttle::new(), state })))
+        let (throttle, watches) = (Throttle::new(), Watches::default());
+        Ok(Credentials(Arc::new(Shared { sources, throttle, state, watches })))
     }
 
     /// Returns the problems that verification found when the current files were loaded.
@@ -108,6 +116,30 @@ impl Credentials {
         self.refresh().await;
         self.0.material()
     }
+
+    /// Wraps a connection that has completed its handshake with `material`.
+    pub(crate) fn stream(
+        &self,
+        material: &Material,
+        stream: TlsStream<TcpStream>,
+    ) -> io::Result<Stream> {
+        let (Shared { sources, watches, .. }, (socket, session)) = (&*self.0, stream.get_ref());
+        let presented = session.peer_certificates().unwrap_or_default();
+        if presented.is_empty() || sources.role == Role::Client && sources.revocations.is_none() {
+            return Ok(Stream::Tls(Box::new(stream)));
+        }
+        let links =
+            sources.revocations.as_ref().map(|_| material.trust.links(presented, UnixTime::now()));
+        let links = links.transpose().map_err(io::Error::other)?.unwrap_or_default();
+        let watch = Arc::new(Watch::new(links, presented, socket)?);
+        if let Some(revocations) = &sources.revocations {
+            revocations.watch(&watch);
+        }
+        watches.add(&watch);
+        // A reload during the handshake has not seen this connection.
+        close_untrusted(material, &self.0.material(), || vec![Arc::clone(&watch)]);
+        Ok(Stream::Revocable(Box::new(Revocable::new(stream, watch))))
+    }
 }
 
 impl Shared {
@@ -133,7 +165,11 @@ impl Shared {
                 for problem in &next.problems {
                     tracing::warn!("{}", problem.error);
                 }
-                (state.material, state.loaded) = (Arc::new(next), stamps);
+                let next = Arc::new(next);
+                let previous = std::mem::replace(&mut state.material, Arc::clone(&next));
+                state.loaded = stamps;
+                drop(state);
+                close_untrusted(&previous, &next, || self.watches.open());
             }
             // Log a rejected reload once per version of the files. Keep `loaded` unchanged, so that
             // the next check retries the reload: a certificate can become valid without a change to
@@ -158,6 +194,23 @@ impl Shared {
         match next.problems.iter().find(blocks) {
             Some(problem) => Err(problem.error.clone()),
             None => Ok(next),
+        }
+    }
+}
+
+/// Closes those of the `open` connections that `previous` has trusted, and `next` does not.
+fn close_untrusted(previous: &Material, next: &Material, open: impl FnOnce() -> Vec<Arc<Watch>>) {
+    if next.trust.includes(&previous.trust) {
+        return;
+    }
+    for watch in open() {
+        if next.trust.links(&watch.presented, watch.verified_at).is_err() && watch.revoke() {
+            tracing::warn!(
+                target: "audit",
+                local = %watch.local,
+                remote = %watch.remote,
+                "closed a connection: the CA of the remote certificate was removed"
+            );
         }
     }
 }

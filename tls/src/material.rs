@@ -2,23 +2,19 @@
 //!
 //! Each file is read once, so the bytes that are verified are the bytes that are served.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::Resumption;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, Error, ServerConfig};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 
 use crate::crl::Link;
 use crate::files::{Bundle, FileError, IdentityFiles, Problem, file_error, private_key};
 use crate::problem::describe;
 use crate::revocations::Revocations;
-use crate::stream::Stream;
 use crate::trust::{Trust, check_key};
 use crate::verifier::{ClientAuth, ClientVerifier, ServerVerifier};
 use crate::verify::{Chain, Role};
@@ -60,7 +56,7 @@ pub(crate) struct Sources {
 /// The loaded certificate, key and CA roots, and the rustls configurations built from them.
 pub(crate) struct Material {
     identity: Option<Arc<CertifiedKey>>,
-    trust: Arc<Trust>,
+    pub(crate) trust: Arc<Trust>,
     revocations: Option<Revocations>,
     /// `path` as revocation lists identify it. Empty if the CA file does not verify it.
     pub(crate) links: Vec<Link>,
@@ -109,7 +105,7 @@ impl Sources {
             problems.extend(chain.problems(&self.role, &files.cert, self.ca.as_deref()));
             path = chain.into_path();
             if self.revocations.is_some() {
-                links = trust.links(&key.cert).unwrap_or_default();
+                links = trust.links(&key.cert, UnixTime::now()).unwrap_or_default();
             }
         }
         let (clients, servers) = Default::default();
@@ -165,14 +161,6 @@ impl Material {
             config.alpn_protocols = protocols;
             Arc::new(config)
         }))
-    }
-
-    /// Wraps a connection that has completed its handshake with one of these configurations.
-    pub(crate) fn stream(&self, stream: TlsStream<TcpStream>) -> io::Result<Stream> {
-        match &self.revocations {
-            Some(revocations) => revocations.watch(stream, &self.trust),
-            None => Ok(Stream::Tls(Box::new(stream))),
-        }
     }
 
     fn resolver(&self) -> Option<Arc<SingleCertAndKey>> {

@@ -139,7 +139,8 @@ impl Port {
         }
         let material = credentials.current().await;
         let acceptor = TlsAcceptor::from(material.server_config(self.dialect, *auth));
-        material.stream(TlsStream::Server(acceptor.accept(stream).await?)).map(Arrival::Taken)
+        let stream = TlsStream::Server(acceptor.accept(stream).await?);
+        credentials.stream(&material, stream).map(Arrival::Taken)
     }
 }
 

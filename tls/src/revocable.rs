@@ -1,4 +1,4 @@
-//! A TLS connection that fails once the remote certificate is revoked.
+//! A TLS connection that fails once the remote certificate is revoked, or its CA is removed.
 //!
 //! A read or write costs one atomic load and one comparison of wakers. No list is consulted: the
 //! reload that revokes the certificate sets a flag and wakes the connection's task.
@@ -7,9 +7,10 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
@@ -26,15 +27,23 @@ pub struct Revocable {
     registered: Wakers,
 }
 
-/// The part of a connection that a reload of the lists can reach.
+/// The part of a connection that a reload of the lists or of the CA file can reach.
 #[derive(Debug)]
 pub(crate) struct Watch {
+    /// The verified chain, as revocation lists identify it. Empty without such lists.
     pub(crate) chain: Vec<Link>,
+    /// The remote side's certificates, and the time of the handshake that verified them.
+    pub(crate) presented: Vec<CertificateDer<'static>>,
+    pub(crate) verified_at: UnixTime,
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
     is_revoked: AtomicBool,
     wakers: Mutex<Wakers>,
 }
+
+/// The open connections whose remote side has presented a certificate.
+#[derive(Debug, Default)]
+pub(crate) struct Watches(Mutex<Vec<Weak<Watch>>>);
 
 /// The last task that used each [`Direction`].
 type Wakers = [Option<Waker>; 2];
@@ -46,8 +55,20 @@ enum Direction {
 }
 
 impl Watch {
-    pub(crate) fn new(chain: Vec<Link>, local: SocketAddr, remote: SocketAddr) -> Watch {
-        Watch { chain, local, remote, is_revoked: AtomicBool::new(false), wakers: Mutex::default() }
+    pub(crate) fn new(
+        chain: Vec<Link>,
+        presented: &[CertificateDer<'static>],
+        socket: &TcpStream,
+    ) -> io::Result<Watch> {
+        Ok(Watch {
+            chain,
+            presented: presented.to_vec(),
+            verified_at: UnixTime::now(),
+            local: socket.local_addr()?,
+            remote: socket.peer_addr()?,
+            is_revoked: AtomicBool::new(false),
+            wakers: Mutex::default(),
+        })
     }
 
     /// Makes the connection fail. Returns false if it was revoked before.
@@ -57,6 +78,24 @@ impl Watch {
             std::mem::take(&mut *self.wakers.lock().unwrap_or_else(PoisonError::into_inner));
         wakers.into_iter().flatten().for_each(Waker::wake);
         !was_revoked
+    }
+}
+
+impl Watches {
+    pub(crate) fn add(&self, watch: &Arc<Watch>) {
+        let mut watches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if watches.len() == watches.capacity() {
+            watches.retain(|watch| watch.strong_count() > 0);
+            // Leave room for as many again, so that the cost per connection stays constant.
+            let open = watches.len();
+            watches.reserve(open);
+        }
+        watches.push(Arc::downgrade(watch));
+    }
+
+    pub(crate) fn open(&self) -> Vec<Arc<Watch>> {
+        let watches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        watches.iter().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -79,7 +118,7 @@ impl Revocable {
             wakers[direction as usize].clone_from(registered);
         }
         if self.watch.is_revoked.load(Ordering::Acquire) {
-            let reason = "the remote certificate is revoked";
+            let reason = "the remote certificate is revoked or no longer trusted";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
         }
         Ok(Pin::new(&mut self.stream))

@@ -9,25 +9,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 
 use crate::crl::{Link, format_serial};
 use crate::files::{FileError, Problem, Severity, file_error};
 use crate::list_files::{ListFile, ListFiles, RevocationFiles};
-use crate::revocable::{Revocable, Watch};
+use crate::revocable::{Watch, Watches};
 use crate::revoked::{RevokedSet, Summary, format};
 use crate::revoked_file;
 use crate::stamps::{Stamps, Throttle};
-use crate::stream::Stream;
-use crate::trust::Trust;
 
 /// How many issuers are checked for a missing list. A client with a CA certificate can create any
 /// number of them.
@@ -65,8 +60,7 @@ struct Shared {
     stamps: Mutex<Stamps>,
     /// Whether this process may write the remembered revocations. The lock is held during a save.
     may_save: Mutex<bool>,
-    /// The connections whose remote side has presented a certificate.
-    watches: Mutex<Vec<Weak<Watch>>>,
+    watches: Watches,
     rejected: AtomicU64,
     closed: AtomicU64,
 }
@@ -105,7 +99,7 @@ impl Revocations {
             throttle: Throttle::new(),
             stamps,
             may_save: Mutex::new(false),
-            watches: Mutex::default(),
+            watches: Watches::default(),
             rejected: AtomicU64::new(0),
             closed: AtomicU64::new(0),
         })))
@@ -226,27 +220,11 @@ impl Revocations {
     }
 
     /// Registers a connection after its handshake, so that a later revocation closes it.
-    pub(crate) fn watch(&self, stream: TlsStream<TcpStream>, trust: &Trust) -> io::Result<Stream> {
-        let (socket, session) = stream.get_ref();
-        let Some(presented) = session.peer_certificates().filter(|chain| !chain.is_empty()) else {
-            return Ok(Stream::Tls(Box::new(stream)));
-        };
-        let chain = trust.links(presented).map_err(io::Error::other)?;
-        self.0.state().note_issuers(&chain);
-        let watch = Arc::new(Watch::new(chain, socket.local_addr()?, socket.peer_addr()?));
-        {
-            let mut watches = lock(&self.0.watches);
-            if watches.len() == watches.capacity() {
-                watches.retain(|watch| watch.strong_count() > 0);
-                // Leave room for as many again, so that the cost per connection stays constant.
-                let open = watches.len();
-                watches.reserve(open);
-            }
-            watches.push(Arc::downgrade(&watch));
-        }
+    pub(crate) fn watch(&self, watch: &Arc<Watch>) {
+        self.0.state().note_issuers(&watch.chain);
+        self.0.watches.add(watch);
         // A reload during the handshake has not seen this connection.
-        self.0.review(&watch);
-        Ok(Stream::Revocable(Box::new(Revocable::new(stream, watch))))
+        self.0.review(watch);
     }
 }
 
@@ -311,8 +289,7 @@ impl Shared {
     }
 
     fn review_all(&self) {
-        let open: Vec<_> = lock(&self.watches).iter().filter_map(Weak::upgrade).collect();
-        for watch in open {
+        for watch in self.watches.open() {
             self.review(&watch);
         }
     }

@@ -20,7 +20,7 @@ pub enum Stream {
     Plain(TcpStream),
     /// A TLS connection.
     Tls(Box<TlsStream<TcpStream>>),
-    /// A TLS connection whose remote certificate is subject to revocation lists.
+    /// A TLS connection that fails once its remote certificate is revoked or loses its CA.
     Revocable(Box<Revocable>),
 }
 

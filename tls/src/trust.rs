@@ -69,6 +69,11 @@ impl Trust {
         self.issuers.clone_from(&self.roots.roots);
     }
 
+    /// Whether this has every certificate of `other`.
+    pub(crate) fn includes(&self, other: &Trust) -> bool {
+        other.certificates.iter().all(|it| self.certificates.contains(it))
+    }
+
     pub(crate) fn subjects(&self) -> Vec<DistinguishedName> {
         self.roots.subjects()
     }
@@ -121,9 +126,12 @@ impl Trust {
     }
 
     /// Like [`Trust::verify`], for either purpose. `chain` starts with the leaf.
-    pub(crate) fn links(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Link>, Error> {
-        let (leaf, now) = (&chain[0], UnixTime::now());
-        let verify = |purpose| self.verify(leaf, Position::Leaf, &chain[1..], purpose, now);
+    pub(crate) fn links(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Vec<Link>, Error> {
+        let verify = |purpose| self.verify(&chain[0], Position::Leaf, &chain[1..], purpose, now);
         verify(Purpose::Client).or_else(|_| verify(Purpose::Server))
     }
 

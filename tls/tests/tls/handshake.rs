@@ -222,6 +222,28 @@ async fn new_connections_use_reloaded_certificate() {
     call(&port, Some(&connector(&next.ca(), None))).await.unwrap();
 }
 
+/// Regression: the holder of a compromised CA's certificate kept its connection after the removal.
+#[tokio::test]
+async fn removing_a_ca_closes_only_the_connections_that_depend_on_it() {
+    let cas = [TestCa::new(), TestCa::new()];
+    let [kept, removed] = cas.each_ref().map(|ca| fs::read_to_string(ca.ca()).unwrap());
+    let trusted = cas[0].dir.path().join("trusted");
+    fs::write(&trusted, format!("{kept}{removed}")).unwrap();
+    let port = port(&cas[0].sign("localhost", |_| {}), &Callers::Certified(trusted.clone()));
+    let mut streams = Vec::new();
+    for ca in &cas {
+        let user = connector(&cas[0].ca(), Some(&ca.sign("user", |_| {})));
+        streams.push(call(&port, Some(&user)).await.unwrap());
+    }
+    fs::write(&trusted, kept).unwrap();
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(2)).await;
+    tokio::time::resume();
+    port.credentials().unwrap().refresh().await;
+    assert!(streams[0].flush().await.is_ok());
+    assert_eq!(streams[1].flush().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+}
+
 /// Regression: a reload accepted an expired certificate, after which no client could connect.
 #[tokio::test]
 async fn reload_rejects_out_of_date_certificate() {
