@@ -8,7 +8,7 @@
 //! the duration of the outage to the timer. After a long outage it also logs a renewal, so that the
 //! next leader does not count the outage either. Shorter outages leave the stored deadline alone, so
 //! a lease expires even if the leader keeps changing. The next leader does not know of such an
-//! extension, so a client is told only of the time until the stored deadline.
+//! extension, so replies report only the time until the stored deadline.
 //!
 //! Invariants: `due` holds one entry for each timer, under the timer's `due_us`. `long` counts the
 //! timers with a stored deadline.

@@ -104,12 +104,12 @@ impl<S: ReplySink> Dispatcher<S> {
             compared,
         ) {
             (Ok(Plan::Write { room, level, .. }), Some(log)) => {
-                let (command, level) = self.take_command(level);
-                let (reply_to, party) =
-                    (self.register(Slot::AppendAfter { pending, log }), self.party);
-                let proposal =
-                    Proposal { reply_to, if_not_leader, command, room, wait: None, level, party };
-                self.inputs.push(Input::Propose(proposal));
+                self.propose_encoded(
+                    Slot::AppendAfter { pending, log },
+                    if_not_leader,
+                    room,
+                    level,
+                );
             }
             (Ok(plan), _) => self.execute(pending, if_not_leader, plan),
             (Err(error), _) => self.reject(pending, error),

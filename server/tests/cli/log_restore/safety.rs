@@ -17,7 +17,7 @@ fn message_counts(node: &Node) -> Vec<usize> {
     contents(node).iter().map(|log| log.messages.len()).collect()
 }
 
-/// Saves the log `team/orders` with ten messages of 100 kB, and then trims all but one.
+/// Saves the log `team/orders` with ten messages of 100 kB, and then trims the first nine.
 fn save_and_trim(node: &Node) -> Vec<u8> {
     let message = "x".repeat(100_000);
     let last = (0..10).map(|_| append(node, "team/orders", &[&message])).max().unwrap();
