@@ -224,9 +224,9 @@ impl AvailabilityMonitor {
         if now < outage.since.plus(ELECTION.base_us) {
             outage.had_quorum = raft.has_links_to_quorum();
         }
-        // A slow disk prolongs an election, but a disconnected node takes part in none.
-        let is_disconnected = raft.peers().next().is_some() && raft.peers().all(|it| !it.active);
-        let timing = if is_disconnected { Timing::default() } else { Timing::of_disk(raft) };
+        // A slow disk prolongs an election, but a node that is cut off from a quorum awaits none.
+        let timing =
+            if raft.has_links_to_quorum() { Timing::of_disk(raft) } else { Timing::default() };
         let election_us = ELECTION.base_us.max(2 * outage.election_timeout.0)
             + timing.allowance_us(ELECTION_FLUSHES);
         was_leaderless || now >= outage.since.plus(election_us)

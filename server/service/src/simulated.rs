@@ -121,6 +121,11 @@ impl Cluster {
         self.nodes.disconnect(id);
     }
 
+    /// Closes the link between two nodes at both ends, until [`Cluster::reconnect`].
+    pub fn break_link(&mut self, a: u64, b: u64) {
+        self.nodes.break_link(a, b);
+    }
+
     /// Ends all isolation, without the nodes noticing a change of their links.
     pub fn end_isolation(&mut self) {
         self.nodes.end_isolation();

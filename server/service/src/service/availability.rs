@@ -14,6 +14,9 @@ use tokio::time::{Instant, timeout_at};
 use super::staleness::too_stale;
 use crate::service::Service;
 
+/// How often a wait that has passed its basic limit checks whether it is still extended.
+const EXTENSION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 impl Service {
     /// What this node can do for its clients.
     pub fn availability(&self) -> Availability {
@@ -57,20 +60,26 @@ impl Service {
     }
 
     /// Extends a time limit that suits fast disks and links by what an election would take at the
-    /// observed delays.
+    /// observed delays. A leaderless node has already waited that long, and its last observations
+    /// may be arbitrarily old, so it extends nothing.
     pub fn extend(&self, limit: Duration) -> Duration {
+        if self.availability() == Availability::Leaderless {
+            return limit;
+        }
         limit + Duration::from_micros(self.replica.signals.timing().allowance_us(ELECTION_FLUSHES))
     }
 
-    /// Awaits `future` for at most the [extended](Service::extend) `limit`. Latency that appears
-    /// during the wait counts too.
+    /// Awaits `future` for at most the [extended](Service::extend) `limit`. The extension may grow
+    /// or end during the wait.
     pub async fn timeout<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
         let (start, mut future) = (Instant::now(), pin!(future));
+        let mut check_at = start + limit;
         loop {
-            let output = timeout_at(start + self.extend(limit), &mut future).await.ok();
+            let output = timeout_at(check_at, &mut future).await.ok();
             if output.is_some() || start.elapsed() >= self.extend(limit) {
                 return output;
             }
+            check_at = Instant::now() + EXTENSION_CHECK_INTERVAL;
         }
     }
 

@@ -125,6 +125,48 @@ fn retries_last_longer_on_slow_disks() {
     assert!(is_retried_after_10_s());
 }
 
+/// Makes a write that takes 3.5 s, and then cuts the nodes of `minority` off from the others.
+fn cut_off_after_a_stall(cluster: &mut Cluster, nodes: u64, minority: &[u64]) {
+    (1..=nodes).for_each(|node| cluster.disk(node).stall(3_500_000));
+    crate::client::execute(cluster, [put("k", 8)]);
+    (0..10).for_each(|_| cluster.step());
+    for other in (1..=nodes).filter(|node| !minority.contains(node)) {
+        minority.iter().for_each(|node| cluster.break_link(*node, other));
+    }
+}
+
+/// Regression: a node that was cut off kept the latency of its last write, and retried for 35 s.
+#[test]
+fn leaderless_node_retries_for_7_s_however_slow_its_last_write_was() {
+    let mut cluster = settled();
+    let node = cluster.follower();
+    cut_off_after_a_stall(&mut cluster, 3, &[node]);
+    let (service, start_ms) = (cluster.service(node).clone(), cluster.now_ms());
+    let mut retry = Retry::new(false);
+    let error = cluster.run_until(|cluster| {
+        let now = Micros(cluster.now_ms() * 1_000);
+        retry.after(&service, Availability::Leaderless.error(), now).err()
+    });
+    assert_eq!((error.code, (cluster.now_ms() - start_ms) / 100), (ErrorCode::Timeout, 70));
+}
+
+/// Regression: two nodes of five awaited an election at the latency of their last write, and kept
+/// their watches for 30 s.
+#[test]
+fn minority_sends_its_clients_elsewhere_however_slow_its_last_write_was() {
+    let mut cluster = Cluster::start(5);
+    let minority: Vec<_> = (1..=5).filter(|node| *node != cluster.leader()).take(2).collect();
+    let mut client = Client::of(&cluster, minority[0]);
+    client.watch("quiet", cluster.service(minority[0]).view().revision);
+    cut_off_after_a_stall(&mut cluster, 5, &minority);
+    let start_ms = cluster.now_ms();
+    cluster.run_until(|_| {
+        matches!(client.dispatcher.poll(), Some(Output::WatchFailed { .. })).then_some(())
+    });
+    assert_eq!(cluster.service(minority[0]).availability(), Availability::Leaderless);
+    assert!(cluster.now_ms() - start_ms < 5_000, "{} ms", cluster.now_ms() - start_ms);
+}
+
 #[test]
 fn leader_with_a_hung_disk_sends_its_clients_elsewhere() {
     let mut cluster = settled();
