@@ -1,6 +1,7 @@
-//! Runs seeds of the simulator: `holdfast-sim --seed 1 --seeds 1000 --profile mixed`.
+//! Runs seeds of the simulator: `holdfast-sim --seed 1 --seeds 1000`.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -9,7 +10,11 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use mimalloc::MiMalloc;
-use tests::sim::{Failure, Mutant, Options, Profile, Summary, catches, coverage, run, run_script};
+use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
+use tests::sim::{
+    Failure, Mutant, Options, Profile, Report, Summary, catches, coverage, run, run_script,
+};
 
 /// The same allocator as the server's. One seed makes tens of millions of allocations.
 #[global_allocator]
@@ -33,7 +38,9 @@ struct Args {
     /// Exit with code 1 if the run misses a coverage mark. With fresh seeds a miss can be chance.
     #[arg(long, conflicts_with_all = ["mutant", "faults", "input"])]
     require_coverage: bool,
-    /// Fault profile: calm, slow (slow links between nodes), crash, partition, disk, rot, ruin,
+    /// Run only this profile; by default, the seeds are spread evenly over all profiles.
+    ///
+    /// The profiles are calm, slow (slow links between nodes), crash, partition, disk, rot, ruin,
     /// chaos, churn, mixed (each seed picks one of the preceding except slow and ruin), state
     /// (mixed, with more request types), access (chaos, with users and revoked credentials),
     /// import (chaos, during an import), heal (chaos, with lost disks and automatic replacement),
@@ -44,8 +51,8 @@ struct Args {
     /// (ten cycles that fill and drain the disks or the memory), logins (access, with lock
     /// holders whose passwords change), logs (chaos, with a pipeline of producer, consumer and
     /// second log), or clocks (logs, with wrong and jumping clocks on a minority).
-    #[arg(long, default_value = "mixed", value_parser = profile)]
-    profile: Profile,
+    #[arg(long, value_parser = profile)]
+    profile: Option<Profile>,
     /// Print the trace hash of every seed.
     #[arg(long)]
     trace_hash: bool,
@@ -71,6 +78,19 @@ struct Args {
     /// Find the smallest number of faults with which the seed still fails.
     #[arg(long, conflicts_with_all = ["seeds", "faults", "input"])]
     shrink: bool,
+}
+
+impl Args {
+    fn profile_of(&self, seed: u64) -> Profile {
+        self.profile.unwrap_or_else(|| Profile::of_seed(seed))
+    }
+}
+
+/// The results of one profile's seeds.
+#[derive(Default)]
+struct Results {
+    summary: Summary,
+    cpu: Duration,
 }
 
 fn profile(name: &str) -> Result<Profile, String> {
@@ -102,8 +122,14 @@ fn main() -> ExitCode {
     exit_on_panic(&args);
     #[expect(clippy::disallowed_methods, reason = "the elapsed time is only reported")]
     let began = Instant::now();
-    let (summary, is_ok) = run_all(&args, mutant, began);
+    let results = run_all(&args, mutant, began);
+    let mut summary = Summary::default();
+    for of_profile in results.values() {
+        summary.merge(&of_profile.summary);
+    }
     print_line(&format!("{summary}"));
+    print_profiles(&results);
+    let is_ok = summary.failed() == 0;
     let seconds = began.elapsed().as_secs_f64();
     let seeds = summary.seeds();
     #[expect(clippy::cast_precision_loss, reason = "the rate is only reported")]
@@ -115,20 +141,34 @@ fn main() -> ExitCode {
     // Check coverage only after a complete run: every seed passed, no mutant (deliberate bug) was
     // active, and the number of faults was not limited.
     let is_complete = is_ok && mutant.is_none() && args.faults.is_none();
-    let missed = if is_complete { coverage::missed(&summary, args.profile) } else { Vec::new() };
-    for mark in &missed {
-        print_line(&format!("coverage gap: {mark}"));
+    let mut is_covered = true;
+    for (profile, Results { summary, .. }) in results.iter().filter(|_| is_complete) {
+        for mark in coverage::missed(summary, *profile) {
+            print_line(&format!("coverage gap: {mark} (profile {})", profile.name()));
+            is_covered = !args.require_coverage;
+        }
     }
-    let is_covered = missed.is_empty() || !args.require_coverage;
     if is_ok && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn print_profiles(results: &BTreeMap<Profile, Results>) {
+    print_line("profile      seeds  failed  too idle  CPU s/seed");
+    for (profile, Results { summary, cpu }) in results {
+        let (name, seeds, failed) = (profile.name(), summary.seeds(), summary.failed());
+        let idle = summary.below_minimum().len();
+        #[expect(clippy::cast_precision_loss, reason = "the time is only reported")]
+        let cpu = cpu.as_secs_f64() / seeds as f64;
+        print_line(&format!("{name:10} {seeds:7} {failed:7} {idle:9} {cpu:11.2}"));
+    }
 }
 
 /// Finds the smallest number of faults with which the seed still fails. Each attempt runs in a
 /// child process, because a failed assertion exits the process.
 fn shrink(args: &Args) -> ExitCode {
+    let profile = args.profile_of(args.seed);
     let fails = |faults: u64| {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["--seed", &args.seed.to_string(), "--profile", args.profile.name()]);
+        command.args(["--seed", &args.seed.to_string(), "--profile", profile.name()]);
         command.args(["--faults", &faults.to_string()]);
         command.args(args.mutant.iter().flat_map(|name| ["--mutant", name]));
         Ok::<bool, std::io::Error>(!command.output()?.status.success())
@@ -220,53 +260,52 @@ fn describe_mutant(name: &str) -> String {
     }
 }
 
-fn run_all(args: &Args, mutant: Option<Mutant>, began: Instant) -> (Summary, bool) {
+fn run_all(args: &Args, mutant: Option<Mutant>, began: Instant) -> BTreeMap<Profile, Results> {
     let limit = args.seconds.map_or(Duration::MAX, Duration::from_secs);
     let next = AtomicU64::new(0);
     let is_ok = AtomicBool::new(true);
+    let results = Mutex::new(BTreeMap::<Profile, Results>::new());
     let work = || {
-        let mut summary = Summary::default();
         while (args.keep_going || is_ok.load(Ordering::Relaxed)) && began.elapsed() < limit {
             let at = next.fetch_add(1, Ordering::Relaxed);
             if at >= args.seeds {
                 break;
             }
-            let seed = args.seed.wrapping_add(at);
-            if !run_one(args, mutant, seed, &mut summary) {
-                is_ok.store(false, Ordering::Relaxed);
-            }
+            let (seed, cpu_before) = (args.seed.wrapping_add(at), thread_cpu_time());
+            let (report, has_passed) = run_one(args, mutant, seed);
+            is_ok.fetch_and(has_passed, Ordering::Relaxed);
+            let mut results = results.lock();
+            let Results { summary, cpu } = results.entry(args.profile_of(seed)).or_default();
+            summary.add(&report, has_passed);
+            *cpu += thread_cpu_time().saturating_sub(cpu_before);
         }
-        summary
     };
-    let mut total = Summary::default();
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..args.threads.max(1)).map(|_| scope.spawn(work)).collect();
-        for thread in threads {
-            match thread.join() {
-                Ok(summary) => total.merge(&summary),
-                Err(panic) => std::panic::resume_unwind(panic),
-            }
+        for _ in 0..args.threads.max(1) {
+            scope.spawn(work);
         }
     });
-    (total, is_ok.into_inner())
+    results.into_inner()
 }
 
-fn run_one(args: &Args, mutant: Option<Mutant>, seed: u64, summary: &mut Summary) -> bool {
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// Returns the seed's statistics, and whether it has passed.
+fn run_one(args: &Args, mutant: Option<Mutant>, seed: u64) -> (Report, bool) {
     SEED.set(Some(seed));
     let (trace, faults_max) = (args.trace, args.faults);
-    let options = Options { trace, mutant, faults_max, ..Options::new(args.profile, seed) };
+    let options =
+        Options { trace, mutant, faults_max, ..Options::new(args.profile_of(seed), seed) };
     let (report, result) = run(options);
-    summary.add(&report, result.is_ok());
     if args.trace_hash {
         print_line(&format!("seed {seed} trace {:032x}", report.trace_hash));
     }
-    match result {
-        Ok(()) => true,
-        Err(failure) => {
-            report_failure(args, seed, &failure);
-            false
-        }
+    if let Err(failure) = &result {
+        report_failure(args, seed, failure);
     }
+    (report, result.is_ok())
 }
 
 fn report_failure(args: &Args, seed: u64, failure: &Failure) {
@@ -281,7 +320,8 @@ fn describe_failure(what: &str, Failure { at_us, reason }: &Failure) -> String {
 
 fn replay(args: &Args, seed: u64) -> String {
     let mutant = args.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
-    format!("replay: holdfast-sim --seed {seed} --profile {} --trace{mutant}", args.profile.name())
+    let profile = args.profile_of(seed).name();
+    format!("replay: holdfast-sim --seed {seed} --profile {profile} --trace{mutant}")
 }
 
 /// Reports a panic in the code under test as a failed seed, with the command that replays it.

@@ -124,6 +124,14 @@ impl Profile {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, profile)| *profile)
     }
 
+    /// The profile of `seed` in a run of all profiles. Each aligned block of seeds has every profile
+    /// once. The order rotates at random, because a seed's remainders also select its workloads.
+    pub fn of_seed(seed: u64) -> Profile {
+        let count = Self::ALL.len() as u64;
+        let rotation = Random::new((seed / count) ^ 0x0061_6c6c).below(count);
+        Self::ALL[usize::try_from((seed % count + rotation) % count).expect("a small index")].1
+    }
+
     /// The profile's name, as accepted by `--profile`.
     pub fn name(self) -> &'static str {
         let found = Self::ALL.iter().find(|(_, profile)| *profile == self);
@@ -960,6 +968,17 @@ mod tests {
         for (name, profile) in Profile::ALL {
             assert_eq!(Profile::by_name(name), Some(profile));
             assert_eq!(profile.name(), name);
+        }
+    }
+
+    /// Regression: long runs used one profile, so failures in the others went unseen.
+    #[test]
+    fn seeds_spread_evenly_over_all_profiles_and_their_workloads() {
+        let seeds = 0..100 * Profile::ALL.len() as u64;
+        for (name, profile) in Profile::ALL {
+            let own: Vec<_> = seeds.clone().filter(|it| Profile::of_seed(*it) == profile).collect();
+            assert_eq!(own.len(), 100, "{name}");
+            assert!((0..12).all(|rest| own.iter().any(|seed| seed % 12 == rest)), "{name}");
         }
     }
 

@@ -131,6 +131,11 @@ impl Summary {
         self.seeds
     }
 
+    /// Number of seeds that failed.
+    pub fn failed(&self) -> u64 {
+        self.failed
+    }
+
     /// The seeds that had too few successful requests or injected faults to be meaningful.
     pub fn below_minimum(&self) -> &[u64] {
         &self.below_minimum
@@ -214,7 +219,7 @@ impl Summary {
         }
     }
 
-    /// Merges the summary of another thread into this one.
+    /// Merges the summary of other seeds into this one.
     pub fn merge(&mut self, other: &Summary) {
         self.seeds += other.seeds;
         self.failed += other.failed;
