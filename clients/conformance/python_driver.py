@@ -166,8 +166,9 @@ class Driver:
         options = pick(request, "timeout", "cacert", "read_from", "user", "password")
         self._handles[request["as"]] = self._client(request["endpoints"], **options)
 
-    async def do_close(self, on: Any, request: Json) -> None:
+    async def do_close(self, on: Any, request: Json) -> Any:
         await done(on.close())
+        return await self._stored_positions(on) if isinstance(on, (holdfast.Producer, aio.Producer)) else None
 
     async def do_put(self, on: Any, request: Json) -> Any:
         put = on.put_ephemeral if request.get("ephemeral") else on.put
@@ -339,13 +340,25 @@ class Driver:
             receipt = await done(on.send(value))
             self._receipts.setdefault(on, []).append(receipt)
 
+    async def do_offer(self, on: Any, request: Json) -> int:
+        for accepted, value in enumerate(request["values"]):
+            try:
+                receipt = await done(on.send(value, timeout=request["wait"]))
+            except holdfast.Unavailable:
+                return accepted
+            self._receipts.setdefault(on, []).append(receipt)
+        return len(request["values"])
+
     async def do_resume(self, on: Any, request: Json) -> Any:
         return await all_of(await done(on.resume(request["values"])))
 
     async def do_flush(self, on: Any, request: Json) -> Any:
-        receipts = self._receipts.pop(on, [])
         await done(on.flush())
-        return [await done(receipt.wait()) for receipt in receipts]
+        return await self._stored_positions(on)
+
+    async def _stored_positions(self, producer: Any) -> list[int]:
+        """Takes the positions of the receipts without waiting, which would hide a flush that ends early."""
+        return [await done(receipt.wait(timeout=0)) for receipt in self._receipts.pop(producer, [])]
 
     async def do_reader(self, on: Any, request: Json) -> None:
         self._handles[request["as"]] = await done(on.reader(start_of(request["from"]), **pick(request, "messages_max")))

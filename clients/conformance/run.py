@@ -23,7 +23,7 @@ from typing import Optional
 from clusters import HOST, TARGET, Failure, clear_settings, name_resolver, new_cluster, use_batch_scheduling
 from driver import Driver, Json
 from proxy import Proxy
-from scenario import Run
+from scenario import CONGESTED_REQUESTS_MAX, Run
 from users import ADMINISTRATOR, secure
 
 HERE = Path(__file__).resolve().parent
@@ -61,6 +61,7 @@ class Suite:
         features = {*driver.features, *(["names"] if self._resolver else [])}
         scenarios = [scenario for scenario in scenarios if set(scenario.get("requires", [])) <= features]
         scenarios = [copy for scenario in scenarios for copy in for_each_version(scenario, driver.features)]
+        scenarios += [congested(scenario) for scenario in scenarios if scenario.get("also_congested")]
         shared, private = asyncio.Semaphore(SHARED_RUNS_MAX), asyncio.Semaphore(PRIVATE_RUNS_MAX)
 
         async def run(scenario: Json) -> bool:
@@ -117,7 +118,7 @@ class Suite:
             faulty.inflight_requests_max = scenario.get("inflight_requests_max")
             cleanup.callback(faulty.close)
             cleanup.callback(healthy.close)
-            run, began, failure = Run(driver, cluster, leader, faulty), time.monotonic(), None
+            run, began, failure = Run(driver, cluster, leader, faulty, "congested" in scenario), time.monotonic(), None
             await faulty.open(scenario.get("advertise", "direct"), *run.role("follower"))
             await healthy.open()
             login = ADMINISTRATOR if scenario.get("secured") else {}
@@ -174,6 +175,11 @@ def for_each_version(scenario: Json, features: list[str]) -> list[Json]:
     if "no_old_versions" in features:
         return [scenario] if STREAMS_VERSION in versions else []
     return [{**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in versions]
+
+
+def congested(scenario: Json) -> Json:
+    """The copy of a scenario in which each call waits behind a backlog."""
+    return {**scenario, "congested": True, "inflight_requests_max": CONGESTED_REQUESTS_MAX, "name": f"{scenario['name']} (congested)"}
 
 
 async def main() -> int:

@@ -21,6 +21,11 @@ TIMEOUT_SECONDS = 20.0
 POLL_SECONDS = 0.05
 REPLY_CHARACTERS_MAX = 2000
 """How much of an unexpected reply is printed."""
+CONGESTED_REQUESTS_MAX = 8
+"""The limit on the requests of a connection in a congested run."""
+BACKLOG_CALLS = 3 * CONGESTED_REQUESTS_MAX
+BACKLOG_SECONDS = 0.1
+"""For how long the link holds a backlog."""
 RUNNER_FIELDS = ("expect", "error", "save", "start", "within")
 _SCOPES = itertools.count(1)
 
@@ -47,10 +52,13 @@ def matches(expected: Any, actual: Any) -> bool:
 class Run:
     """One attempt at a scenario. Its keys and handles have a prefix that no other run uses."""
 
-    def __init__(self, driver: Driver, cluster: Cluster, leader: int, proxy: Proxy) -> None:
+    def __init__(self, driver: Driver, cluster: Cluster, leader: int, proxy: Proxy, is_congested: bool = False) -> None:
         self._driver = driver
         self._cluster = cluster
         self._proxy = proxy
+        self._is_congested = is_congested
+        self._writers = {"client": "client"}
+        """For each handle of `client`, the session or client whose queue its calls share."""
         # Nodes are numbered from 0 here and in the proxy, and from 1 in the cluster.
         size = len(cluster.nodes)
         self._roles = {"all": list(range(size)), "leader": [leader - 1], "follower": [leader % size]}
@@ -147,7 +155,25 @@ class Run:
     async def _execute(self, step: Json) -> Json:
         if step["do"] in self._instant_actions:
             return {"result": self._instant_actions[step["do"]](step)}
-        return await self._actions.get(step["do"], self._call)(step)
+        return await self._actions.get(step["do"], self._call_behind_backlog if self._is_congested else self._call)(step)
+
+    async def _call_behind_backlog(self, step: Json) -> Json:
+        """Makes a call while more writes wait than the connection admits. The call must not harm them, unless it is a close."""
+        writer = self._writers.get(step.get("on", "client"))
+        if not writer or step["do"] == "connect":
+            return await self._call(step)
+        if "as" in step:
+            self._writers[step["as"]] = step["as"] if step["do"] == "session" else writer
+        self._proxy.pause(BACKLOG_SECONDS, self.role("all"))
+        put = {"do": "put", "on": writer, "key": f"backlog/{self._scope}", "value": ""}
+        backlog = asyncio.ensure_future(self._tally({"times": BACKLOG_CALLS, "call": put}))
+        await asyncio.sleep(BACKLOG_SECONDS / 2)
+        reply, counts = await self._call(step), await backlog
+        if step["do"] == "close":
+            self._writers = {handle: owner for handle, owner in self._writers.items() if owner != step.get("on", "client")}
+        elif not matches({"result": {"succeeded": BACKLOG_CALLS}}, counts):
+            raise Failure(f"the writes before {step['do']} ended with {json.dumps(counts)}")
+        return reply
 
     def _call(self, step: Json) -> asyncio.Future[Json]:
         request = {"on": "client", **{name: value for name, value in step.items() if name not in RUNNER_FIELDS}}
@@ -158,7 +184,7 @@ class Run:
         if isinstance(value, dict) and list(value) == ["filler"]:
             return "." * value["filler"]
         if isinstance(value, dict) and "numbered" in value:
-            return [str(number).ljust(value["bytes"], ".") for number in range(*value["numbered"])]
+            return [str(number).ljust(value["bytes"], ".") for number in range(*self._substitute(value["numbered"]))]
         if isinstance(value, dict):
             return {name: self._substitute(field) for name, field in value.items()}
         if isinstance(value, list):

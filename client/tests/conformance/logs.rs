@@ -1,5 +1,8 @@
 //! The operations on logs, producers, readers and consumers.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
 use holdfast_client::{
     AppendOptions, Commit, Consumer, Log, LogReader, LogStart, LogStatus, Message, Operation,
     Producer, ProducerOptions, Receipt, Result, RetentionChange,
@@ -90,21 +93,41 @@ pub(crate) async fn on_producer(
             }
             Value::Null
         }
+        "offer" => {
+            let producer = producer.as_ref().expect("the producer is open");
+            let (wait, before) = (seconds(&request["wait"]).expect("a wait"), receipts.len());
+            for value in list(&request["values"], bytes) {
+                let Ok(sent) = tokio::time::timeout(wait, producer.send(value)).await else {
+                    break;
+                };
+                receipts.push(sent?);
+            }
+            json!(receipts.len() - before)
+        }
         "resume" => {
             let producer = producer.as_ref().expect("the producer is open");
             producer.resume(list(&request["values"], bytes))?.map(|it| text_json(&it)).collect()
         }
         "flush" => {
             producer.as_ref().expect("the producer is open").flush().await?;
-            let mut positions = Vec::new();
-            for receipt in std::mem::take(receipts) {
-                positions.push(receipt.await?);
-            }
-            positions.into()
+            stored_positions(receipts)?
         }
-        "close" => json!(producer.take().expect("the producer is open").close().await?),
+        "close" => {
+            producer.take().expect("the producer is open").close().await?;
+            stored_positions(receipts)?
+        }
         _ => panic!("unknown operation {operation}"),
     })
+}
+
+/// Takes the positions of the receipts without waiting, which would hide a flush that ends early.
+fn stored_positions(receipts: &mut Vec<Receipt>) -> Result<Value> {
+    let mut cx = Context::from_waker(Waker::noop());
+    let position = |mut receipt: Receipt| match Pin::new(&mut receipt).poll(&mut cx) {
+        Poll::Ready(position) => position,
+        Poll::Pending => panic!("the flush has ended before a message was stored"),
+    };
+    receipts.drain(..).map(position).collect()
 }
 
 pub(crate) async fn on_reader(reader: &mut LogReader, operation: &str) -> Result<Value> {

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"encoding/json"
 	"slices"
 	"sync"
@@ -117,6 +118,19 @@ func (p *producer) execute(ctx context.Context, r request) (any, error) {
 			p.receipts = append(p.receipts, receipt)
 		}
 		return nil, nil
+	case "offer":
+		for accepted, value := range r.Values {
+			limited, cancel := context.WithTimeout(ctx, r.Wait.duration())
+			receipt, err := p.Send(limited, []byte(value))
+			cancel()
+			if errors.Is(err, context.DeadlineExceeded) {
+				return accepted, nil
+			} else if err != nil {
+				return nil, err
+			}
+			p.receipts = append(p.receipts, receipt)
+		}
+		return len(r.Values), nil
 	case "resume":
 		rest, err := p.Resume(slices.Values(messagesOf(r.Values)))
 		if err != nil {
@@ -128,19 +142,27 @@ func (p *producer) execute(ctx context.Context, r request) (any, error) {
 		}
 		return values, nil
 	case "flush":
-		err := p.Flush(ctx)
-		positions := make([]uint64, len(p.receipts))
-		for i := 0; i < len(positions) && err == nil; i++ {
-			positions[i], err = p.receipts[i].Wait(ctx)
-		}
-		if err == nil {
-			p.receipts = nil
-		}
-		return positions, err
+		return p.storedPositions(ctx, p.Flush)
 	case "close":
-		return nil, p.Close(ctx)
+		return p.storedPositions(ctx, p.Close)
 	}
 	return nil, unsupported(r)
+}
+
+// storedPositions takes the positions of the receipts after flush. It does not wait for them, which
+// would hide a flush that ends early.
+func (p *producer) storedPositions(ctx context.Context, flush func(context.Context) error) ([]uint64, error) {
+	err := flush(ctx)
+	expired, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	positions := make([]uint64, len(p.receipts))
+	for i := 0; i < len(positions) && err == nil; i++ {
+		positions[i], err = p.receipts[i].Wait(expired)
+	}
+	if err == nil {
+		p.receipts = nil
+	}
+	return positions, err
 }
 
 func onReader(ctx context.Context, reader *holdfast.LogReader, r request) (any, error) {
