@@ -58,6 +58,11 @@ impl Cluster {
         Cluster::serve(simulated, 1, Options::default()).await
     }
 
+    /// Starts one node with these settings of its replica.
+    pub(crate) async fn with_settings(settings: simulated::Settings) -> Cluster {
+        Cluster::serve(simulated::Cluster::with_settings(1, settings), 1, Options::default()).await
+    }
+
     /// Starts a cluster that has not elected its first leader yet.
     pub(crate) async fn before_election(nodes: u64) -> Cluster {
         let simulated = simulated::Cluster::before_election(nodes, Limits::default());

@@ -2,7 +2,8 @@
 //!
 //! Each child module has the rows of one API, and lists that API's calls from its definition. A new
 //! call without a row fails `every_call_has_a_row`. A revoked certificate never reaches a call, so
-//! its rows use real TLS ports: see `server/tests/cli/tls/revocation.rs`.
+//! its rows use real TLS ports: see `server/tests/cli/tls/revocation.rs`. This matrix
+//! checks whether a call is refused, and [`disclosure`] checks what a served call returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +16,10 @@ use service::{Credentials, Output, OutputQueue};
 use state::{ADMIN_ROLE, Grant, Record, ResourceKind, Verb, Verbs};
 
 use crate::auth::{HASH, PASSWORD};
+use crate::client::Client;
 use crate::harness::Cluster;
 
+mod disclosure;
 mod etcd_calls;
 mod jwts;
 mod native_calls;
@@ -97,6 +100,12 @@ impl Who {
     }
 }
 
+impl Actor {
+    fn etcd_client(&self, client: &Client) -> Client {
+        self.token.as_ref().map_or(client.clone(), |token| client.with("token", token))
+    }
+}
+
 impl Need {
     fn allows(self, who: Who) -> bool {
         match self {
@@ -174,6 +183,15 @@ impl Target<'_> {
         self.execute(&Caller::Administrator, transaction);
     }
 
+    async fn log_in(&self, who: Who, name: &str) -> Actor {
+        let service = self.cluster.simulated().service(self.node).clone();
+        let login = Some(Login::Password { user: name.to_owned(), password: PASSWORD.into() });
+        let caller = service.authenticate(Credentials { login, ..Credentials::default() });
+        let ttl = Duration::from_hours(1);
+        let token = service::auth::log_in(&service, None, name, PASSWORD, ttl).await.unwrap();
+        Actor { who, caller: caller.await.unwrap(), token: Some(token) }
+    }
+
     /// Creates the users, logs each one in, and then revokes two of the logins.
     async fn create_actors(&self) -> Vec<Actor> {
         let put = |record: Record<'_>, value| Operation::put(record.to_key(), Bytes::from(value));
@@ -193,14 +211,9 @@ impl Target<'_> {
         }
         self.change_records(records);
 
-        let service = self.cluster.simulated().service(self.node).clone();
         let mut actors = vec![Actor { who: Who::Anonymous, caller: Caller::Nobody, token: None }];
         for &who in &Who::ALL[1..] {
-            let login = Some(Login::Password { user: who.name(), password: PASSWORD.into() });
-            let caller = service.authenticate(Credentials { login, ..Credentials::default() });
-            let (name, ttl) = (who.name(), Duration::from_hours(1));
-            let token = service::auth::log_in(&service, None, &name, PASSWORD, ttl).await.unwrap();
-            actors.push(Actor { who, caller: caller.await.unwrap(), token: Some(token) });
+            actors.push(self.log_in(who, &who.name()).await);
         }
         self.change_records(vec![
             Operation::delete(Record::User(&Who::Deleted.name()).to_key()),

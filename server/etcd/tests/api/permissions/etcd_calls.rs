@@ -58,13 +58,18 @@ pub(super) fn all() -> BTreeSet<String> {
     etcd::method_stats().map(|it| format!("/{}/{}", it.service, it.method)).collect()
 }
 
-/// Creates the row of the only method whose path ends with `method`.
-#[expect(clippy::needless_pass_by_value, reason = "each row builds its request in place")]
-fn row(need: Need, method: &str, request: impl Message) -> Row<Probe> {
+/// Returns the only path that ends with `method`.
+pub(super) fn path(method: &str) -> String {
     let is_it =
         |path: &String| path.strip_suffix(method).is_some_and(|it| it.ends_with(['/', '.']));
     let paths: Vec<_> = all().into_iter().filter(is_it).collect();
-    let [call] = <[String; 1]>::try_from(paths).unwrap();
+    let [path] = <[String; 1]>::try_from(paths).unwrap();
+    path
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "each row builds its request in place")]
+fn row(need: Need, method: &str, request: impl Message) -> Row<Probe> {
+    let call = path(method);
     Row { call: call.clone(), need, probe: (call, frame(&request)) }
 }
 
@@ -165,7 +170,7 @@ pub(super) async fn ask(
     actor: &Actor,
     probe: &Probe,
 ) -> Answer {
-    let client = actor.token.as_ref().map_or(client.clone(), |token| client.with("token", token));
+    let client = actor.etcd_client(client);
     let limit = Duration::from_secs(if target.is_cut_off { 1 } else { 60 });
     let refusals = [errors::USER_EMPTY, errors::INVALID_AUTH_TOKEN, errors::PERMISSION_DENIED];
     // etcd has the same error for a missing login and for an empty name in a request.

@@ -48,7 +48,7 @@ pub(super) fn rows() -> Vec<Row<Request>> {
     rows.into_iter().map(row).collect()
 }
 
-const OWNER_ACL: &[(i32, &str, &str)] = &[(31, "x509", "CN=owner")];
+pub(super) const OWNER_ACL: &[(i32, &str, &str)] = &[(31, "x509", "CN=owner")];
 
 /// The requests that the ACL of `path` governs. The delete names a wrong version, so that its znode
 /// stays.
@@ -83,7 +83,7 @@ pub(super) fn create_znodes(target: &Target<'_>, owner: &Actor) {
     }
 }
 
-pub(super) fn ask(target: &Target<'_>, actor: &Actor, request: &Request) -> Answer {
+pub(super) fn connect(target: &Target<'_>, actor: &Actor) -> Client {
     static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
     let (caller, subject) = (actor.caller.clone(), Some(format!("CN={}", actor.who.name())));
     let peer = Peer { caller, subject, ..peer(CONNECTIONS.fetch_add(1, Ordering::Relaxed)) };
@@ -93,6 +93,11 @@ pub(super) fn ask(target: &Target<'_>, actor: &Actor, request: &Request) -> Answ
     let service = target.cluster.simulated().service(target.node).clone();
     let mut client = Client::new(&service, &options, &peer, now_ms);
     client.send_handshake(Session { is_read_only: true, ..Session::default() }, 0);
+    client
+}
+
+pub(super) fn ask(target: &Target<'_>, actor: &Actor, request: &Request) -> Answer {
+    let mut client = connect(target, actor);
     client.send(request);
     let reply = target.await_answer(|now_ms| {
         let packet = client.poll(now_ms)?;
