@@ -143,7 +143,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: holdfast
-          image: holdfast:0.2.0
+          image: docker.io/library/holdfast:0.2.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

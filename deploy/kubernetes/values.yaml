@@ -9,4 +9,3 @@ auth:
   enabled: false
 resources:
   requests: {memory: 1Gi}
-memoryPercent: 0

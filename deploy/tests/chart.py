@@ -49,6 +49,7 @@ EVERYTHING: Object = {
     },
     "config": {"history": "1h", "history_changes_max": 20000000, "lease_reads": False},
     "resources": {"limits": {"memory": "1.5Gi"}},
+    "memoryPercent": 80,
     "persistence": {"retentionPolicy": {"whenScaled": "Delete"}, "keySecret": "data-key"},
     "tls": {"clients": ["app"], "crlSecret": "revoked", "extraDnsNames": ["db.example.org"], "extraIpAddresses": ["192.0.2.1"]},
     "auth": {"enabled": True, "rootPasswordSecret": "password", "jwt": {"keysConfigMap": "jwks", "issuer": "https://issuer.example.org"}},
@@ -75,9 +76,11 @@ EVERYTHING: Object = {
     },
     "restore": {"enabled": True, "revision": 1 << 40},
 }
+FETCHED_KEYS: Object = {"auth": {"enabled": True, "jwt": {"issuer": "https://issuer.example.org", "kubernetesKeys": {"enabled": True}}}}
 VALUE_SETS: dict[str, Object] = {
     "default": {},
     "everything": EVERYTHING,
+    "fetched JWT keys": FETCHED_KEYS,
     "log filter": {"config": {"log": "debug"}},
     "cert-manager": {"tls": {"mode": "certManager"}, "auth": {"enabled": True}},
     "own issuer": {"tls": {"mode": "certManager", "certManager": {"issuerRef": {"kind": "ClusterIssuer", "name": "company"}}}},
@@ -112,7 +115,9 @@ REJECTED: list[tuple[Object, str]] = [
     ({"fullnameOverride": "1db"}, "must start with a letter"),
     ({"podLabels": {"app.kubernetes.io/name": "other"}}, "selects the pods"),
     ({"tls": {"mode": "secret"}}, "tls.existingClientSecrets.root"),
-    ({"resources": {"limits": {"memory": "256Mi"}}}, "a node needs 256 MiB"),
+    ({"resources": {"limits": {"memory": "250M"}}}, "a node needs 256 MiB"),
+    ({"resources": {"limits": {"memory": "256Mi"}}, "memoryPercent": 80}, "a node needs 256 MiB"),
+    ({"memoryPercent": 80, "config": {"memory_max": "1GiB"}}, "only one of"),
     ({"tls": {"mode": "disabled", "crlSecret": "revoked"}}, "tls.crlSecret needs TLS"),
     ({"tls": {"mode": "disabled"}, "etcd": {"enabled": True}}, "etcd.plaintext=true"),
     ({"tls": {"mode": "disabled"}, "zookeeper": {"enabled": True}}, "zookeeper.plaintext=true"),
@@ -187,13 +192,30 @@ def rejected_values() -> None:
 
 def settings(objects: dict[str, Object]) -> None:
     variables = node_variables(objects)
-    require(variables["HOLDFAST_MEMORY_MAX"] == "1228MiB", "the memory budget is not 80% of the limit")
     require(variables["HOLDFAST_HISTORY_CHANGES_MAX"] == "20000000", "a large number is not passed as it is")
     reference = (ROOT / "docs/reference/configuration.md").read_text() + (ROOT / "docs/reference/cli.md").read_text()
     for name in (name for name in variables if name.startswith("HOLDFAST_")):
         flag = "--" + name.removeprefix("HOLDFAST_").lower().replace("_", "-")
         require(re.search(f"`{flag}[ `]|{name}\\b", reference), f"{name} is not a setting, so the node would ignore it")
     passed("the nodes get only settings that exist")
+
+
+def image_names() -> None:
+    """Regression: CRI-O refused the short name of the sidecar's image, so no node started."""
+    for name, values in VALUE_SETS.items():
+        for spec in pod_specs(render(values)):
+            for container in spec["containers"] + spec.get("initContainers", []):
+                require(re.match(r"[\w-]+[.:][\w.:-]+/", container["image"]), f"{name}: the image {container['image']} has no registry")
+    passed("every image names its registry")
+
+
+def memory_limit() -> None:
+    """Regression: the chart derived a fixed --memory-max from the container's limit, so a node ignored a resize."""
+    cases: list[tuple[Object, str | None]] = [({}, None), ({"memoryPercent": 80}, "80%"), ({"config": {"memory_max": "1GiB"}}, "1GiB")]
+    for values, expected in cases:
+        found = node_variables(render(values)).get("HOLDFAST_MEMORY_MAX")
+        require(found == expected, f"with {values}, --memory-max is {found}")
+    passed("a node gets a fixed memory limit only from config.memory_max")
 
 
 def listeners(objects: dict[str, Object]) -> None:
@@ -266,7 +288,7 @@ def jwt_keys(objects: dict[str, Object]) -> None:
 
 def jwt_key_refresh() -> None:
     """Regression: the keys were fixed, so the issuer's first rotation locked out every client."""
-    objects = render({"auth": {"enabled": True, "jwt": {"issuer": "https://issuer.example.org", "kubernetesKeys": {"enabled": True}}}})
+    objects = render(FETCHED_KEYS)
     spec = objects["StatefulSet/holdfast"]["spec"]["template"]["spec"]
     [node, sidecar], [first] = spec["containers"], spec["initContainers"]
     mounts = {mount["name"]: mount["mountPath"] for mount in node["volumeMounts"]}
@@ -370,6 +392,8 @@ def check() -> None:
     value_sets()
     rejected_values()
     names()
+    image_names()
+    memory_limit()
     metadata()
     safe_defaults()
     plaintext_backup()

@@ -8,7 +8,8 @@ commonLabels: {}
 commonAnnotations: {}
 
 image:
-  repository: holdfast
+  # The name of a locally built or loaded image. Always include the registry, because CRI-O refuses an ambiguous short name.
+  repository: docker.io/library/holdfast
   # The default is the chart's appVersion.
   tag: ""
   digest: ""
@@ -38,8 +39,9 @@ config: {}
 resources:
   requests: {cpu: 500m}
   limits: {memory: 2Gi}
-# A node's memory budget (--memory-max), as a percentage of the memory limit. With 0, the node derives it from its cgroup.
-memoryPercent: 80
+# A node follows its container's memory limit, also after a resize. This lowers its share to a percentage (--memory-max); 0 sets none.
+# For a fixed size, set config.memory_max instead.
+memoryPercent: 0
 
 persistence:
   # Kubernetes does not let an upgrade change the size or the class.
@@ -92,7 +94,7 @@ auth:
     kubernetesKeys:
       enabled: false
       # Any image with `sh` and `curl`.
-      image: curlimages/curl:8.11.1
+      image: docker.io/curlimages/curl:8.11.1
       resources: {requests: {cpu: 5m, memory: 16Mi}, limits: {memory: 64Mi}}
     issuer: ""
     audience: holdfast

@@ -99,22 +99,21 @@ zookeeper: 2181
 {{- end }}
 {{- end -}}
 
-{{/* `memoryPercent` of the memory limit, for --memory-max. Empty if the node is to derive its budget from its cgroup. */}}
-{{- define "holdfast.memoryMax" -}}
-{{- $limit := dig "limits" "memory" "" (.Values.resources | default dict) -}}
-{{- if and $limit .Values.memoryPercent -}}
-{{- $text := toJson $limit | trimAll "\"" -}}
+{{/* Fails if the memory settings conflict, or leave a node too little. */}}
+{{- define "holdfast.checkMemory" -}}
+{{- if and .Values.memoryPercent (hasKey (.Values.config | default dict) "memory_max") -}}
+{{- fail "set only one of memoryPercent and config.memory_max" -}}
+{{- end -}}
+{{- $text := dig "limits" "memory" "" (.Values.resources | default dict) | toJson | trimAll "\"" -}}
 {{- $number := regexFind "^[0-9]+(\\.[0-9]+)?" $text -}}
 {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
 {{- $unit := get $units (trimPrefix $number $text) -}}
-{{- if not (and $number $unit) -}}
-{{- fail (printf "resources.limits.memory is %s; write it as a number with a unit, such as 2Gi" $text) -}}
-{{- end -}}
-{{- $mib := divf (mulf $number $unit .Values.memoryPercent) 100 1048576 | int -}}
+{{- if and $number $unit -}}
+{{- $percent := .Values.memoryPercent | default 100 -}}
+{{- $mib := divf (mulf $number $unit $percent) 100 1048576 | int -}}
 {{- if lt $mib 256 -}}
-{{- fail (printf "%v%% of resources.limits.memory (%s) is %d MiB, but a node needs 256 MiB; raise the limit" .Values.memoryPercent $text $mib) -}}
+{{- fail (printf "%v%% of resources.limits.memory (%s) is %d MiB, but a node needs 256 MiB; raise the limit" $percent $text $mib) -}}
 {{- end -}}
-{{ $mib }}MiB
 {{- end -}}
 {{- end -}}
 
@@ -187,8 +186,9 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- fail "the label app.kubernetes.io/name selects the pods, and cannot be set; use fullnameOverride" -}}
 {{- end -}}
 {{- end -}}
+{{- include "holdfast.checkMemory" . -}}
 {{- $managed := list
-  "id" "peers" "join" "data" "listen" "peer_listen" "advertise" "metrics_listen" "cluster_id" "replace_wiped_after" "auto_add_address" "memory_max"
+  "id" "peers" "join" "data" "listen" "peer_listen" "advertise" "metrics_listen" "cluster_id" "replace_wiped_after" "auto_add_address"
   "insecure" "initial_admin" "tls_cert" "tls_key" "tls_ca" "tls_crl" "etcd_listen" "etcd_name" "etcd_plaintext" "etcd_client_certs"
   "zookeeper_listen" "zookeeper_plaintext" "zookeeper_client_certs" "zookeeper_anonymous" "zookeeper_sasl_users" -}}
 {{- range $key, $_ := .Values.config -}}

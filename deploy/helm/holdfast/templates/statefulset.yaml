@@ -106,8 +106,8 @@ spec:
             {{- if .Values.persistence.keySecret }}
             - {name: HOLDFAST_DATA_KEY_FILE, value: /etc/holdfast/data-key/key}
             {{- end }}
-            {{- with include "holdfast.memoryMax" . }}
-            - {name: HOLDFAST_MEMORY_MAX, value: {{ . }}}
+            {{- with .Values.memoryPercent }}
+            - {name: HOLDFAST_MEMORY_MAX, value: "{{ . }}%"}
             {{- end }}
             {{- if include "holdfast.hasAuth" . }}
             # A new cluster has no users. It admits only root until the Job has enabled authentication.
