@@ -14,7 +14,7 @@ use ctl::timing::POLL_INTERVAL;
 use ctl::tree::count_znodes;
 use protocol::{ErrorCode, Quota, Tally};
 use serde_json::json;
-use state::{CounterSource, RESERVED_KEYS};
+use state::{CounterSource, RESERVED_KEYS, RESTORE_MARKER};
 use support::text::counted;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -208,6 +208,8 @@ fn restore(
         // ZooKeeper clients of the old cluster away from the incomplete tree.
         let written = async {
             bump_revision(&client, first_counter).await?;
+            // The source's named readers are unknown, and must not start as new ones.
+            puts.session.client().commit_offset(RESTORE_MARKER, 1).await?;
             let progress = Progress::new("restored", survey.map(|survey| survey.totals.keys));
             put_all(source, reader, &mut puts, &mut preflight, &figures, &progress).await
         };

@@ -4,8 +4,9 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use client::{Client, Event, Watch};
-use protocol::{ErrorCode, KeyRange};
+use protocol::{ConsumerOffset, ErrorCode, KeyRange};
 use serde_json::{Map, Value, json};
+use state::RESTORE_MARKER;
 use support::json::Values;
 use support::json::insert_bytes;
 
@@ -29,8 +30,11 @@ enabled, \"user\" is the user who made the change. A user who has since been rem
 
 With --as NAME, the cluster stores the position of that reader, and the next `tail` with the same \
 name resumes there, from any machine. --from applies only to a new reader, so remove a reader with \
---forget to start it elsewhere. An unknown name, for example after a restore, starts at the next \
-revision unless --from is given, and a note is printed to stderr.
+--forget to start it elsewhere. An unknown name starts at the next revision unless --from is \
+given, and a note is printed to stderr.
+
+A backup contains no readers, so in a restored cluster an unknown name needs --from. Once all \
+readers have restarted, `--forget holdfast/restored` ends that rule.
 
 The cluster retains changes that a named reader has not consumed for longer than other history: \
 until the unread changes outnumber the keys.";
@@ -110,7 +114,7 @@ async fn list(client: &Client) -> Result<Exit, Failure> {
 }
 
 async fn forget(client: &Client, reader: Bytes) -> Result<Exit, Failure> {
-    if saved_position(client, &reader).await?.is_none() {
+    if position_of(&client.readers().await?, &reader).is_none() {
         let message = format!("reader `{}` does not exist", escaped(&reader));
         return Err(Failure::new(Exit::NotFound, message));
     }
@@ -118,12 +122,32 @@ async fn forget(client: &Client, reader: Bytes) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-async fn saved_position(client: &Client, reader: &Bytes) -> Result<Option<u64>, Failure> {
+fn position_of(readers: &[ConsumerOffset], name: &[u8]) -> Option<u64> {
+    readers.iter().find(|reader| reader.name == name).map(|reader| reader.revision)
+}
+
+/// Returns the saved position of a reader, or `None` for a new reader. Fails if a restore may have
+/// lost the position, unless the user has named a start.
+async fn saved_position(
+    client: &Client,
+    name: &[u8],
+    has_start: bool,
+) -> Result<Option<u64>, Failure> {
     let readers = client.readers().await?;
-    Ok(readers
-        .into_iter()
-        .find(|position| position.name == *reader)
-        .map(|position| position.revision))
+    let saved = position_of(&readers, name);
+    if saved.is_some() || has_start || position_of(&readers, RESTORE_MARKER.as_bytes()).is_none() {
+        return Ok(saved);
+    }
+    let (name, next) = (escaped(name), newest_revision(client).await? + 1);
+    let message = format!(
+        "reader `{name}` has no position: the cluster was restored from a backup, which contains \
+         no readers"
+    );
+    Err(Failure::failed(message).hint(format!(
+        "reload the consumer's data, and pass --from {next} to start at the next revision; once \
+         all readers have restarted, `holdfast tail --forget {RESTORE_MARKER}` lets new readers \
+         start without --from"
+    )))
 }
 
 /// Fetches the cluster's current revision. Uses a watch request, so that `tail` needs no additional
@@ -151,7 +175,7 @@ impl Tail {
     async fn begin(args: &Args, client: Client) -> Result<Tail, Failure> {
         let name = args.reader.clone().map(bytes_of);
         let saved = match &name {
-            Some(name) => saved_position(&client, name).await?,
+            Some(name) => saved_position(&client, name, args.from.is_some()).await?,
             None => None,
         };
         let after = saved.or(args.from.map(|revision| revision - 1));

@@ -11,6 +11,10 @@ use crate::outcome::Outcome;
 /// The maximum number of consumers. A listing returns all of them in one response.
 pub const CONSUMERS_MAX: usize = 1_000;
 
+/// The consumer that marks a restored cluster, whose source may have had consumers that this
+/// cluster lacks. Its offset precedes the restore, so it retains no history.
+pub const RESTORE_MARKER: &str = "holdfast/restored";
+
 /// The offset of each consumer, by name.
 #[derive(Clone, Default)]
 pub(crate) struct Consumers(BTreeMap<Key, u64>);

@@ -73,7 +73,7 @@ pub use command::{
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
 pub use compare::{ComparedValue, Comparison, Operand, Verdict};
-pub use consumers::CONSUMERS_MAX;
+pub use consumers::{CONSUMERS_MAX, RESTORE_MARKER};
 pub use counters::{
     CLOCK_TOLERANCE_MS, COUNTER_FLOOR_MAX, ClockError, CounterBound, CounterSource, bump_counter,
     copied_position_limit, has_reached_clock,

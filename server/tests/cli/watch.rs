@@ -98,6 +98,32 @@ fn tail_resumes_at_the_saved_position() {
         .expect(1, &["has been compacted", "hint: resynchronize"]);
 }
 
+/// Regression: after a restore, a named reader started as a new one and silently missed changes.
+#[test]
+fn reader_of_a_restored_cluster_fails_until_its_start_is_named() {
+    let (source, node) = (Node::with_history(), Node::start());
+    assert_eq!(revisions(&source, &["--from", "2", "--limit", "1", "--as", "index"]), [2]);
+    node.restore(&source.save(), &[]).expect(0, &[]);
+    let revision = node.put("city", "Rome");
+    let next = format!("--from {}", revision + 1);
+    for _ in 0..2 {
+        node.run(&["tail", "--as", "index", "--no-wait"]).expect(1, &["was restored", &next]);
+    }
+    node.run(&["tail", "--as", "index", "--from", "2", "--no-wait"]).expect(1, &["compacted"]);
+    let from = revision.to_string();
+    assert_eq!(revisions(&node, &["--as", "index", "--from", &from, "--no-wait"]), [revision]);
+    assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [0; 0]);
+
+    // The marker neither holds the history back nor counts as a reader that has lost changes.
+    node.run(&["compact", &from]).expect(0, &[]);
+    let figures = node.with_client(client::ClientOptions::default(), async |client| {
+        client.figures(&node.endpoint).await.unwrap()
+    });
+    assert_eq!(figures["history_readers_overtaken"], 0);
+    node.run(&["tail", "--forget", "holdfast/restored"]).expect(0, &[]);
+    node.run(&["tail", "--as", "other", "--no-wait"]).expect(0, &["is new"]);
+}
+
 /// Regression test: `holdfast watch KEY | head -1` kept running until the key changed a second
 /// time.
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::RwLock;
 use raft::Micros;
-use state::State;
+use state::{RESTORE_MARKER, State};
 
 use crate::timing::CHECK_INTERVAL_US;
 
@@ -81,5 +81,7 @@ impl Losses {
 /// Iterates over the named readers whose next change is compacted, as (name, offset).
 fn overtaken_readers(state: &State) -> impl Iterator<Item = (&[u8], u64)> {
     let first = state.feed().first_revision().min(state.feed().window_from());
-    state.consumers().filter(move |(_, offset)| offset + 1 < first)
+    state
+        .consumers()
+        .filter(move |(name, offset)| offset + 1 < first && *name != RESTORE_MARKER.as_bytes())
 }

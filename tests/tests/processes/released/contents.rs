@@ -160,7 +160,8 @@ fn check_backup(commit: &str) {
             );
         }
         assert_eq!(locks(&root).await, []);
-        assert_eq!(root.readers().await.unwrap(), []);
+        let readers = root.readers().await.unwrap();
+        assert_eq!(readers.iter().map(|it| &it.name).collect::<Vec<_>>(), ["holdfast/restored"]);
         contents.check_users(&cluster).await;
         contents.check_next_fencing_token(&root).await;
     });
