@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{ClientOptions, Operation};
+use client::{ClientOptions, Operation, Wait};
 use kit::{ports, wait};
 use rustix::process::Signal;
 
@@ -40,6 +40,49 @@ fn spare_takes_over_and_a_stopping_agent_uploads_its_last_changes() {
     assert_eq!(restored_keys(&archive, &[]), "town\tBonn\nvillage\tAu\n");
     let earlier = restored_keys(&archive, &["--revision", &before_delete.to_string()]);
     assert_eq!(earlier, "city\tBerlin\ntown\tUlm\n");
+}
+
+/// Regression: agents with the same URL text paired as active and spare although they wrote to
+/// different stores, so one archive stayed empty.
+#[test]
+fn agents_with_one_url_and_different_stores_each_fill_their_archive() {
+    let (node, archives) = (Node::start(), [Archive::new(), Archive::new()]);
+    let agents = archives.each_ref().map(|archive| archive.follow_at("archive", &node, &[]));
+    for city in ["Berlin", "Bonn"] {
+        let revision = node.put("city", city);
+        for agent in &agents {
+            agent.wait_for(revision);
+        }
+    }
+    let has_both = || node.text(&["tail", "--readers"]).lines().count() == 2;
+    wait::until("each agent has a reader cursor", has_both);
+    for archive in &archives {
+        assert_eq!(restored_keys(archive, &[]), "city\tBonn\n");
+    }
+}
+
+#[test]
+fn agent_never_works_beside_one_of_release_0_1_6_and_inherits_its_cursor() {
+    // The lock and the reader cursor of that release for the URL `archive`.
+    const NAME: &str = "holdfast/backup/d5fc5d9c";
+    let (node, archive) = (Node::start(), Archive::new());
+    let revision = node.put("city", "Berlin");
+    let agent = node.with_client(ClientOptions::default(), async |client| {
+        let session = client.session(Duration::from_mins(5), "backup follow").await.unwrap();
+        let _lock = session.acquire(NAME, Wait::Try).await.unwrap();
+        client.commit_offset(NAME, revision).await.unwrap();
+        let agent = archive.follow_at("archive", &node, &[]);
+        agent.wait_for_log("waiting as a spare");
+        session.close().await.unwrap();
+        agent
+    });
+    agent.wait_for(revision);
+    node.with_client(ClientOptions::default(), async |client| {
+        let readers = client.readers().await.unwrap();
+        assert!(matches!(&readers[..], [reader] if reader.name != NAME), "{readers:?}");
+        let session = client.session(Duration::from_mins(5), "backup follow").await.unwrap();
+        assert!(session.lock(NAME, Wait::Try).await.unwrap().is_none());
+    });
 }
 
 /// Regression: without a change file, nothing recorded the exclusion, and `--into-live` deleted the

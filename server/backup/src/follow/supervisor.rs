@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, KeyRange, Session, Wait};
+use client::{Client, KeyRange, LockGuard, LockOptions, Session, Wait};
 use ctl::connect::{ConnectArgs, unexpected};
 use ctl::outcome::Failure;
 use ctl::signals::Signals;
@@ -29,6 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::bases::BaseTaker;
 use super::cluster::Remote;
+use super::identity::Names;
 use super::keeper::Keeper;
 use super::policy::Settings;
 use super::reader::Reader;
@@ -36,7 +37,7 @@ use super::shared::{Role, Shared, State};
 use super::uploader::Uploader;
 use super::worker::{Fault, Step, Worker};
 use crate::figures::NodeFigures;
-use crate::import::{AGENT_LOCKS, Unfinished};
+use crate::import::Unfinished;
 use crate::plaintext::PlaintextArgs;
 
 /// How long an agent waits for its last uploads after a signal.
@@ -77,13 +78,13 @@ impl Supervisor {
         let mut signals = Signals::catch_all(&[Signal::INT, Signal::TERM])?;
         // Like a node, an agent survives the SIGHUP of a log rotation or a closed terminal.
         let _ignored = Signals::catch_all(&[Signal::HUP])?;
-        let shared = tokio::select! {
-            shared = self.prepare() => shared?,
+        let (shared, names) = tokio::select! {
+            prepared = self.prepare() => prepared?,
             _ = signals.next() => return Ok(()),
         };
-        let (mut ended, mut session) = (self.spawn_workers(&shared)?, None);
+        let (mut ended, mut session) = (self.spawn_workers(&shared, &names)?, None);
         let outcome = tokio::select! {
-            Err(failure) = self.compete(&mut session) => Err(failure),
+            Err(failure) = self.compete(&names, &mut session) => Err(failure),
             failure = self.watch_encryption() => Err(failure),
             Some(outcome) = ended.recv() => outcome,
             _ = signals.next() => Ok(()),
@@ -151,15 +152,10 @@ impl Supervisor {
         }
     }
 
-    /// The name of the lock and of the reader cursor, which all agents with this URL share.
-    fn name(&self) -> Bytes {
-        format!("{AGENT_LOCKS}{:08x}", crc32fast::hash(self.store.url("").as_bytes())).into()
-    }
-
     /// Waits until the cluster and the store respond, and until there is something to archive. The
     /// restore of an earlier release refuses a cluster with locks, so an agent leaves an empty
     /// cluster alone.
-    async fn prepare(&self) -> Result<Arc<Shared>, Failure> {
+    async fn prepare(&self) -> Result<(Arc<Shared>, Names), Failure> {
         let mut retries = Retries::new("starting", &self.state, OUTAGE_PAUSE);
         let shared = loop {
             match self.open_archive().await {
@@ -184,7 +180,14 @@ impl Supervisor {
                 Err(failure) => sleep(retries.fail(&Fault::of_cluster(failure))?).await,
             }
         }
-        Ok(shared)
+        loop {
+            let (store, cluster) = (self.store.clone(), shared.cluster);
+            let names = spawn_blocking(move || Names::load(&store, cluster));
+            match names.await.expect("the store does not panic") {
+                Ok(names) => return Ok((shared, names)),
+                Err(error) => sleep(retries.fail(&error.into())?).await,
+            }
+        }
     }
 
     async fn open_archive(&self) -> Result<Arc<Shared>, Fault> {
@@ -236,9 +239,10 @@ impl Supervisor {
     fn spawn_workers(
         &self,
         shared: &Arc<Shared>,
+        names: &Names,
     ) -> Result<mpsc::UnboundedReceiver<Ended>, Failure> {
         let (end, ended) = mpsc::unbounded_channel();
-        let remote = || Remote::new(&self.connect, &self.client, self.name());
+        let remote = || Remote::new(&self.connect, &self.client, names.archive.clone());
         let shared = || Arc::clone(shared);
         let spawn = |job, backoff_max, niceness, mut worker: Box<dyn Worker + Send>| {
             let (end, retries) = (end.clone(), Retries::new(job, &self.state, backoff_max));
@@ -262,10 +266,14 @@ impl Supervisor {
     /// The lock only avoids duplicate work. An agent whose session has expired therefore stays
     /// active until it sees that another one holds the lock. For the same reason, an agent works
     /// without the lock while the cluster has no space to store it.
-    async fn compete(&self, session: &mut Option<Session>) -> Result<Infallible, Failure> {
+    async fn compete(
+        &self,
+        names: &Names,
+        session: &mut Option<Session>,
+    ) -> Result<Infallible, Failure> {
         let mut retries = Retries::new("locking", &self.state, OUTAGE_PAUSE);
         loop {
-            match self.hold_lock(session).await {
+            match self.hold_lock(names, session).await {
                 Ok(reason) => tracing::warn!("lost the lock: {reason}"),
                 Err(error) => {
                     if error.code() == ErrorCode::ResourceExhausted {
@@ -278,7 +286,11 @@ impl Supervisor {
     }
 
     /// Returns why the lock was lost.
-    async fn hold_lock(&self, session: &mut Option<Session>) -> Result<String, client::Error> {
+    async fn hold_lock(
+        &self,
+        names: &Names,
+        session: &mut Option<Session>,
+    ) -> Result<String, client::Error> {
         if let Some(previous) = session {
             // A new leader restarts the TTL, so the lost session may still hold the lock.
             self.client.call(Request::SessionClose { session: previous.id() }).await?;
@@ -286,15 +298,39 @@ impl Supervisor {
         // A spare waits for this long after the active agent has died.
         let ttl = Duration::from_millis(SESSION_TTL_MS_DEFAULT);
         let session = session.insert(self.client.session(ttl, "backup follow").await?);
+        let lock = self.acquire(session, &names.archive, LockOptions::default()).await?;
+        // An agent of release 0.1.6 holds this lock exclusively. Newer agents share it.
+        let _shared = self.acquire(session, &names.url, LockOptions::shared()).await?;
+        self.inherit_cursor(names).await?;
+        self.state.lock().activate(Clock::start().wall_ms());
+        Ok(lock.lost().await)
+    }
+
+    /// Acquires a lock, and is a spare while it waits.
+    async fn acquire(
+        &self,
+        session: &Session,
+        name: &Bytes,
+        options: LockOptions,
+    ) -> Result<LockGuard, client::Error> {
         let mut wait = Wait::Try;
         loop {
-            if let Some(lock) = session.lock(self.name(), wait).await? {
-                self.state.lock().activate(Clock::start().wall_ms());
-                return Ok(lock.lost().await);
+            if let Some(lock) = session.lock_with([name.clone()], options, wait).await? {
+                return Ok(lock);
             }
             tracing::info!("another backup agent holds the lock: waiting as a spare");
             (self.state.lock().role, wait) = (Role::Spare, Wait::Forever);
         }
+    }
+
+    /// Takes over the reader cursor of an agent of release 0.1.6, which would retain history.
+    async fn inherit_cursor(&self, names: &Names) -> Result<(), client::Error> {
+        let readers = self.client.readers().await?;
+        let Some(old) = readers.iter().find(|it| it.name == names.url) else { return Ok(()) };
+        if !readers.iter().any(|it| it.name == names.archive) {
+            self.client.commit_offset(names.archive.clone(), old.revision).await?;
+        }
+        self.client.commit_offset(names.url.clone(), 0).await
     }
 }
 

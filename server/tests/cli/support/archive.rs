@@ -30,9 +30,15 @@ impl Archive {
 
     /// Starts an agent for `node`, and waits until it listens.
     pub(crate) fn follow(&self, node: &Node, flags: &[&str]) -> Agent {
+        self.follow_at(&self.url(), node, flags)
+    }
+
+    /// Like [`Archive::follow`], with a URL that may be relative to this directory.
+    pub(crate) fn follow_at(&self, url: &str, node: &Node, flags: &[&str]) -> Agent {
         let http = ports::address();
         let log = self.0.path(&http);
-        let mut command = node.client(&["backup", "follow", &self.url(), "--http", &http]);
+        let mut command = node.client(&["backup", "follow", url, "--http", &http]);
+        command.current_dir(self.0.path(""));
         if !flags.contains(&"--every") {
             command.args(["--every", "100ms"]);
         }
