@@ -55,7 +55,9 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
         archive.fold_and_report(args.point.wanted())?;
     // Create the target only now, so that interrupting the fold leaves no temporary file behind.
     let mut target = Target::create(&args.file, args.force, &args.store)?;
-    let mut backup = file.reader().map_err(|error| archive.workspace.scratch.failure(&error))?;
+    let scratch_failure = |error| archive.workspace.scratch.failure(&error);
+    target.reserve(file.bytes().map_err(scratch_failure)?)?;
+    let mut backup = file.reader().map_err(scratch_failure)?;
     io::copy(&mut backup, &mut target).map_err(target.failure())?;
     let is_stream = !target.is_file();
     target.commit()?;

@@ -84,8 +84,13 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let saved = target.fill(async |target| {
         let client = args.connect.cluster()?.client;
         let bulk = args.connect.target()?.bulk_client(client.timeout().max(RETRY_TIMEOUT));
-        if args.store.keys()?.is_none() {
-            args.plaintext.check(&NodeFigures::read(&client).await?, "the backup")?;
+        let is_plaintext = args.store.keys()?.is_none();
+        if is_plaintext || matches!(args.place, Place::Object(_)) {
+            let figures = NodeFigures::read(&client).await?;
+            if is_plaintext {
+                args.plaintext.check(&figures, "the backup")?;
+            }
+            target.reserve(figures.backup_bytes_max())?;
         }
         let options = SaveOptions {
             exclude: &[],

@@ -103,6 +103,11 @@ impl ScratchFile {
         Decryptor::new(file, self.keys.as_ref(), None)
     }
 
+    /// Returns the size of the file, including the overhead of encryption.
+    pub(crate) fn bytes(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
     /// Returns a reader that is positioned before the first entry.
     pub(crate) fn entries(&self) -> io::Result<Entries> {
         let from = BufReader::with_capacity(BUFFER_BYTES, self.reader()?);

@@ -27,7 +27,7 @@ pub(crate) struct StoreArgs {
     /// Also trust these CA certificates for the storage service
     #[arg(long, value_name = "FILE", env = "HOLDFAST_STORE_CA_FILE")]
     store_ca_file: Option<PathBuf>,
-    /// Maximum time to wait for one storage request, including its retries
+    /// How long to wait for a response of the store, and how long to retry a failed request
     #[arg(long, value_name = "TIME", env = "HOLDFAST_STORE_TIMEOUT", default_value = "30s")]
     #[arg(value_parser = timeout_arg)]
     store_timeout: Duration,

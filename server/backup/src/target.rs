@@ -108,6 +108,12 @@ impl Target {
         !self.is_stream
     }
 
+    /// Prepares for a backup of up to `bytes`, and fails if an object cannot have that size.
+    pub(crate) fn reserve(&mut self, bytes: u64) -> Result<(), Failure> {
+        let Destination::Object(upload) = self.to.get_mut() else { return Ok(()) };
+        upload.reserve(bytes).map_err(store_failure)
+    }
+
     /// Returns the name of the destination for messages.
     pub(crate) fn name(&self) -> &str {
         &self.name
@@ -179,7 +185,7 @@ impl Write for Destination {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // Files are not buffered, and an object is sent in parts of a fixed size.
+        // Files are not buffered, and an object is sent in whole parts.
         Ok(())
     }
 }
@@ -187,7 +193,9 @@ impl Write for Destination {
 fn require_absent(store: &Store, name: &str) -> Result<(), Failure> {
     match store.get_unbound(name) {
         Err(objects::Error::NotFound { .. }) => Ok(()),
-        Ok(_) | Err(objects::Error::Envelope { .. }) => Err(already_exists(&store.url(name))),
+        Ok(_) | Err(objects::Error::Envelope { .. } | objects::Error::Archived { .. }) => {
+            Err(already_exists(&store.url(name)))
+        }
         Err(error) => Err(store_failure(error)),
     }
 }

@@ -46,6 +46,11 @@ pub(crate) trait Backend: Send + Sync {
 
 /// An object that is being written and is not yet visible. Dropping it discards the data.
 pub(crate) trait Pending: Write + Send {
+    /// Prepares for an object of up to `bytes`. Fails if the store cannot take that much.
+    fn reserve(&mut self, _bytes: u64) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Makes the object visible and durable, replacing any object of the same name.
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }

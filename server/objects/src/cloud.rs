@@ -1,9 +1,10 @@
 //! A store in S3, Google Cloud Storage or Azure Blob Storage, through the `object_store` crate.
 //!
-//! The crate retries failed requests. This module adds a deadline to every wait, and presents the
-//! asynchronous client as a blocking one. It builds the client again if the store rejects the
-//! credentials or demands checksums.
+//! This module gives every request a deadline, [retries](retry) it, and presents the asynchronous
+//! client as a blocking one. No operation keeps a client: each retry builds a new one, which has
+//! the current credentials and new connections.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,14 +12,17 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{ListResult, ObjectStoreExt, PutMode, PutPayload};
 use tokio::runtime::{self, Runtime};
 use tokio::task::coop::unconstrained;
+use tokio::time;
 
-use self::configure::Environment;
-use self::transfer::{Downloader, Uploader};
+use self::configure::{Client, Environment};
+use self::download::Downloader;
+use self::retry::Retries;
+use self::upload::Uploader;
 use crate::backend::{Backend, Body, Entry, Pending};
 use crate::error::Error;
 use crate::location::{Bucket, join};
@@ -26,9 +30,12 @@ use crate::options::Options;
 
 mod classify;
 mod configure;
+mod download;
 mod listing;
+mod parts;
 mod profile;
-mod transfer;
+mod retry;
+mod upload;
 
 /// A write may take one second longer than the timeout for each multiple of this size.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 1 << 20;
@@ -40,12 +47,14 @@ const SLOW_UPLOAD_BYTES_PER_SECOND_MIN: usize = 16 << 10;
 pub(crate) struct Cloud(Arc<Connection>);
 
 struct Connection {
-    client: Mutex<Arc<dyn ObjectStore>>,
+    client: Mutex<Arc<dyn Client>>,
     bucket: Bucket,
     options: Options,
     env: Environment,
     /// Set once the store has rejected an upload without a checksum.
     needs_checksum: AtomicBool,
+    /// Set once the store has served or refused a request.
+    has_responded: AtomicBool,
     /// Drives the sockets and the timers. `None` only during the drop.
     runtime: Option<Runtime>,
     /// Cleared once the store has answered that it does not implement conditional writes.
@@ -67,43 +76,46 @@ impl Cloud {
             options: options.clone(),
             env: env.clone(),
             needs_checksum: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
             runtime: Some(runtime.map_err(|error| Error::from_io(&bucket.to_string(), error))?),
             has_conditional_put: AtomicBool::new(true),
         })))
     }
 
-    fn client(&self) -> Arc<dyn ObjectStore> {
+    fn client(&self) -> Arc<dyn Client> {
         Arc::clone(&self.lock_client())
     }
 
-    fn lock_client(&self) -> MutexGuard<'_, Arc<dyn ObjectStore>> {
+    fn lock_client(&self) -> MutexGuard<'_, Arc<dyn Client>> {
         self.0.client.lock().expect("no thread panics while it holds the lock")
     }
 
-    /// Builds a new client if that may cure `error`, and returns whether it has. This reads the
-    /// credential files again, which an agent may have renewed.
-    fn reconfigure(&self, error: &Error) -> bool {
+    /// Builds a new client. This reads the credential files again, which another program may have
+    /// renewed.
+    fn reconfigure(&self) {
         let Connection { bucket, options, env, needs_checksum, .. } = &*self.0;
-        if classify::lacks_checksum(error) {
-            needs_checksum.store(true, Ordering::Relaxed);
-        } else if !matches!(error, Error::Denied { .. }) {
-            return false;
+        let mut current = self.lock_client();
+        // If a file is unusable at the moment, the old client remains.
+        if let Ok(client) =
+            configure::client(bucket, options, env, needs_checksum.load(Ordering::Relaxed))
+        {
+            *current = client;
         }
-        // If a file is unusable at the moment, the old client and its error remain.
-        let client =
-            configure::client(bucket, options, env, needs_checksum.load(Ordering::Relaxed));
-        client.map(|client| *self.lock_client() = client).is_ok()
     }
 
-    /// Runs `attempt`, and repeats it once if a new client may succeed.
-    fn with_client<T>(
-        &self,
-        attempt: impl Fn(&dyn ObjectStore) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        match attempt(&*self.client()) {
-            Err(error) if self.reconfigure(&error) => attempt(&*self.client()),
-            result => result,
+    /// Runs an upload, and repeats it once if it turns out that the store demands checksums.
+    fn with_checksums<T>(&self, upload: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        let had_checksums = self.0.needs_checksum.load(Ordering::Relaxed);
+        let result = upload();
+        if result.as_ref().is_err_and(classify::lacks_checksum) {
+            self.0.needs_checksum.store(true, Ordering::Relaxed);
+        } else if had_checksums || !self.0.needs_checksum.load(Ordering::Relaxed) {
+            return result;
         }
+        // Another thread may also have switched the client in the middle of this upload.
+        drop(result);
+        self.reconfigure();
+        upload()
     }
 
     fn runtime(&self) -> &Runtime {
@@ -118,8 +130,59 @@ impl Cloud {
         })
     }
 
-    /// Waits for a request about the object `name` that sends `bytes` bytes.
-    fn wait<T>(
+    /// Blocks until `future` has completed.
+    fn run<F: Future>(&self, future: F) -> F::Output {
+        let _context = self.runtime().enter();
+        block_on(future)
+    }
+
+    /// Returns the retries of an ordinary request. A wrong endpoint is reported quickly.
+    fn retries(&self) -> Retries {
+        if self.0.has_responded.load(Ordering::Relaxed) {
+            Retries::persistent(self.0.options.timeout)
+        } else {
+            Retries::brief(self.0.options.timeout)
+        }
+    }
+
+    /// Like [`Cloud::send`], but blocks, and has the ordinary retries.
+    fn request<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        name: &str,
+        bytes: usize,
+        attempt: impl Fn(Arc<dyn Client>, Path) -> F,
+    ) -> Result<T, Error> {
+        self.run(self.send(name, bytes, self.retries(), attempt))
+    }
+
+    /// Sends a request about the object `name` with a body of `bytes` bytes, until it succeeds or
+    /// `retries` gives up. The request must be safe to repeat.
+    async fn send<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        name: &str,
+        bytes: usize,
+        mut retries: Retries,
+        attempt: impl Fn(Arc<dyn Client>, Path) -> F,
+    ) -> Result<T, Error> {
+        let path = self.path(name)?;
+        loop {
+            let pause = {
+                let result = self.wait(name, bytes, attempt(self.client(), path.clone())).await;
+                if !result.as_ref().is_err_and(Error::is_transient) {
+                    self.0.has_responded.store(true, Ordering::Relaxed);
+                }
+                match result.as_ref().err().and_then(|error| retries.pause_after(error)) {
+                    Some(pause) => pause,
+                    None => return result,
+                }
+            };
+            time::sleep(pause).await;
+            self.reconfigure();
+        }
+    }
+
+    /// Waits for one attempt of a request about the object `name` that sends `bytes` bytes.
+    async fn wait<T>(
         &self,
         name: &str,
         bytes: usize,
@@ -129,31 +192,29 @@ impl Cloud {
             |bytes_per_second: usize| Duration::from_secs((bytes / bytes_per_second) as u64);
         let timeout = self.0.options.timeout.saturating_add(time_at(UPLOAD_BYTES_PER_SECOND_MIN));
         let (mut request, mut waited) = (pin!(request), Duration::ZERO);
-        let _context = self.runtime().enter();
         loop {
-            if let Ok(answer) = block_on(tokio::time::timeout(timeout, &mut request)) {
+            if let Ok(answer) = time::timeout(timeout, &mut request).await {
                 return answer.map_err(|error| classify::error(self.url(name), &error));
             }
             waited += timeout;
-            if waited >= time_at(SLOW_UPLOAD_BYTES_PER_SECOND_MIN) || !self.responds(name) {
+            if waited >= time_at(SLOW_UPLOAD_BYTES_PER_SECOND_MIN) || !self.responds(name).await {
                 return Err(Error::Timeout { url: self.url(name), timeout: waited });
             }
         }
     }
 
     /// Returns whether the store gives any answer to a request for the metadata of `name`.
-    fn responds(&self, name: &str) -> bool {
+    async fn responds(&self, name: &str) -> bool {
         let (client, Ok(path)) = (self.client(), self.path(name)) else { return false };
-        let answer = block_on(tokio::time::timeout(self.0.options.timeout, client.head(&path)));
-        let is_outage = |error| classify::error(self.url(name), &error).is_transient();
-        answer.is_ok_and(|answer| !answer.is_err_and(is_outage))
+        time::timeout(self.0.options.timeout, client.head(&path)).await.is_ok_and(|answer| {
+            !answer.is_err_and(|error| classify::error(self.url(name), &error).is_transient())
+        })
     }
 
     /// Writes an object in one request. Returns false if the condition of `mode` does not hold.
     fn put(&self, name: &str, payload: &PutPayload, mode: &PutMode) -> Result<bool, Error> {
-        let path = self.path(name)?;
-        self.with_client(|client| {
-            self.wait(name, payload.content_length(), async {
+        self.with_checksums(|| {
+            self.request(name, payload.content_length(), |client, path| async move {
                 if *mode == PutMode::Create && self.0.has_conditional_put.load(Ordering::Relaxed) {
                     match client.put_opts(&path, payload.clone(), PutMode::Create.into()).await {
                         Err(object_store::Error::AlreadyExists { .. }) => return Ok(false),
@@ -168,19 +229,27 @@ impl Cloud {
         })
     }
 
-    fn list_with(&self, client: &dyn ObjectStore, folder: &str) -> Result<Vec<Entry>, Error> {
-        let mut objects = client.list(Some(&self.path(folder)?));
-        let mut entries = Vec::new();
-        // Each page of a long listing has its own deadline.
-        while let Some(object) = self.wait(folder, 0, async { objects.next().await.transpose() })? {
-            let name = object.location.as_ref().strip_prefix(&self.0.bucket.prefix);
-            let name = name.unwrap_or_default().trim_start_matches('/');
-            // Some stores list a marker for the folder itself.
-            if name != folder {
-                entries.push(Entry { name: name.to_owned(), bytes: object.size });
+    /// Passes each page of a listing to `add`. Each page has its own deadline and retries.
+    fn list_pages(
+        &self,
+        folder: &str,
+        delimiter: Option<&'static str>,
+        mut add: impl FnMut(ListResult),
+    ) -> Result<(), Error> {
+        let mut options =
+            PaginatedListOptions { delimiter: delimiter.map(Into::into), ..Default::default() };
+        loop {
+            let page = self.request(folder, 0, |client, path| {
+                let prefix = (!path.as_ref().is_empty()).then(|| format!("{path}/"));
+                let options = options.clone();
+                async move { client.list_paginated(prefix.as_deref(), options).await }
+            })?;
+            add(page.result);
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(());
             }
         }
-        Ok(entries)
     }
 }
 
@@ -194,14 +263,27 @@ impl Backend for Cloud {
     }
 
     fn folders(&self, folder: &str) -> Result<Vec<String>, Error> {
-        let path = self.path(folder)?;
-        let listing = self
-            .with_client(|client| self.wait(folder, 0, client.list_with_delimiter(Some(&path))))?;
-        Ok(listing.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
+        let mut folders = BTreeSet::new();
+        self.list_pages(folder, Some("/"), |page| {
+            folders
+                .extend(page.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned));
+        })?;
+        Ok(folders.into_iter().collect())
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Entry>, Error> {
-        self.with_client(|client| self.list_with(client, folder))
+        let mut entries = Vec::new();
+        self.list_pages(folder, None, |page| {
+            for object in page.objects {
+                let name = object.location.as_ref().strip_prefix(&self.0.bucket.prefix);
+                let name = name.unwrap_or_default().trim_start_matches('/');
+                // Some stores list a marker for the folder itself.
+                if name != folder {
+                    entries.push(Entry { name: name.to_owned(), bytes: object.size });
+                }
+            }
+        })?;
+        Ok(entries)
     }
 
     fn get(&self, name: &str) -> Result<Body, Error> {
@@ -217,7 +299,7 @@ impl Backend for Cloud {
     }
 
     fn delete(&self, name: &str) -> Result<(), Error> {
-        match self.with_client(|client| self.wait(name, 0, client.delete(&self.path(name)?))) {
+        match self.request(name, 0, |client, path| async move { client.delete(&path).await }) {
             Err(Error::NotFound { .. }) => Ok(()),
             deleted => deleted,
         }

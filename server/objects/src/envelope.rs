@@ -126,6 +126,11 @@ impl<W: Write> Encryptor<W> {
         }
     }
 
+    /// Returns the underlying writer. Writing to it corrupts the stream.
+    pub fn get_mut(&mut self) -> &mut W {
+        &mut self.to
+    }
+
     /// Writes the last chunk, without which the stream is truncated, and returns the writer.
     pub fn finish(mut self) -> io::Result<W> {
         self.require_intact()?;

@@ -28,6 +28,12 @@ pub enum Error {
     Timeout { url: String, timeout: Duration },
     #[error("{url}: the store is unavailable: {detail}")]
     Unavailable { url: String, detail: String },
+    #[error("{url}: the transfer cannot continue, because its object or upload is gone: {detail}")]
+    Interrupted { url: String, detail: String },
+    #[error("{url}: the object is in an archive tier ({tier}), and cannot be read")]
+    Archived { url: String, tier: String },
+    #[error("{url}: the object exceeds the limit of an upload to this store, {bytes_max} bytes")]
+    TooLarge { url: String, bytes_max: u64 },
     #[error("{url}: the store rejected the request: {detail}")]
     Rejected { url: String, detail: String },
     #[error("{url}: {source}")]
@@ -60,7 +66,13 @@ impl Error {
 
     /// Returns true if the same operation may succeed later without a change of configuration.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Error::Timeout { .. } | Error::Unavailable { .. } | Error::Io { .. })
+        matches!(
+            self,
+            Error::Timeout { .. }
+                | Error::Unavailable { .. }
+                | Error::Interrupted { .. }
+                | Error::Io { .. }
+        )
     }
 
     /// Returns true if the object was truncated, altered or replaced. A missing key is not damage.
@@ -88,9 +100,15 @@ impl Error {
                 Some("check the store and the network, or raise --store-timeout")
             }
             Error::Unavailable { .. } => Some("check the store, the network and --store-endpoint"),
+            Error::Archived { .. } => Some(
+                "restore the object to an online tier with the provider's tools, and remove the \
+                 bucket's lifecycle rule that archives objects",
+            ),
+            Error::TooLarge { .. } => Some("use a directory, or a store that allows more parts"),
             Error::Envelope { source, .. } => source.hint(),
             Error::NotFound { .. }
             | Error::Conflict { .. }
+            | Error::Interrupted { .. }
             | Error::Rejected { .. }
             | Error::Io { .. } => None,
         }

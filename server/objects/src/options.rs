@@ -17,7 +17,7 @@ pub struct Options {
     pub ca_file: Option<PathBuf>,
     /// Whether credentials may be requested from the instance metadata service.
     pub instance_credentials: bool,
-    /// The time limit of one request, including its retries.
+    /// How long to wait for a response, and how long to retry a request that fails.
     pub timeout: Duration,
 }
 

@@ -210,6 +210,14 @@ impl Read for Download {
 }
 
 impl Upload {
+    /// Prepares for an object of up to `bytes`, and fails if the store cannot take that much. Call
+    /// it before writing. An object may outgrow its reservation, but then takes more memory, and
+    /// some stores reject it.
+    pub fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
+        // Leave room for the header and the tags of the encryption.
+        self.to.get_mut().reserve(bytes.saturating_add(bytes / 1_024 + 4_096))
+    }
+
     /// Makes the object visible and durable. Replaces any object of the same name.
     pub fn commit(self) -> Result<(), Error> {
         self.to.finish().map_err(|error| Error::from_io(&self.url, error))?.commit()

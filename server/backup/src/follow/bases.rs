@@ -151,6 +151,7 @@ impl<C: Cluster> BaseTaker<C> {
         let disk_fault = |error| self.shared.disk_fault(&error);
         self.shared.stored().put_exclusions(*base, &self.shared.settings.excluded)?;
         let (mut from, mut to) = (file.reader().map_err(disk_fault)?, store.upload(&name)?);
+        to.reserve(base.bytes)?;
         let mut buffer = vec![0; COPY_BYTES];
         loop {
             let bytes = from.read(&mut buffer).map_err(disk_fault)?;

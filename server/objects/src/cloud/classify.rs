@@ -43,8 +43,15 @@ pub(super) fn error(url: String, error: &object_store::Error) -> Error {
         (_, "AuthorizationHeaderMalformed" | "PermanentRedirect") => {
             Error::Configuration { url, problem: detail, hint: Some(REGION_HINT) }
         }
-        (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => Error::Denied { url, detail },
-        (408 | 412 | 429 | 500.., _) | (_, "RequestTimeout" | "NoSuchUpload") => {
+        (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => {
+            let tier = element(response, "AccessTier").or(element(response, "StorageClass"));
+            Error::Archived { url, tier: printable(tier.unwrap_or("Archive")) }
+        }
+        (401 | 403, _) | (_, "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken") => {
+            Error::Denied { url, detail }
+        }
+        (412, _) | (_, "NoSuchUpload") => Error::Interrupted { url, detail },
+        (408 | 429 | 500.., _) | (_, "RequestTimeout" | "IncompleteBody") => {
             Error::Unavailable { url, detail }
         }
         (404, _) if matches!(error, object_store::Error::NotFound { .. }) => {
@@ -68,6 +75,12 @@ pub(super) fn lacks_checksum(error: &Error) -> bool {
     let Error::Rejected { detail, .. } = error else { return false };
     let detail = detail.to_ascii_lowercase();
     ["content-md5", "contentmd5", "x-amz-checksum"].iter().any(|name| detail.contains(name))
+}
+
+/// Returns true if the store has rejected a token that was valid, and that may be renewed soon.
+pub(super) fn is_expired(error: &Error) -> bool {
+    let Error::Denied { detail, .. } = error else { return false };
+    ["ExpiredToken", "TokenRefreshRequired"].iter().any(|code| detail.starts_with(code))
 }
 
 /// Returns the message of the innermost error, such as `Connection refused`.

@@ -9,14 +9,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum};
 use object_store::azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey};
-use object_store::{
-    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
-};
+use object_store::list::PaginatedListStore;
+use object_store::multipart::MultipartStore;
+use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use support::text::{self, ReadError};
 
 use super::classify::{CA_HINT, root_cause};
@@ -26,8 +25,6 @@ use crate::error::Error;
 use crate::location::{Bucket, Provider};
 use crate::options::Options;
 
-const RETRIES_MAX: usize = 5;
-
 const S3_HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; to use the \
     role of the instance, the ECS task or EKS Pod Identity, pass --instance-credentials";
 const PROFILE_HINT: &str = "export the profile's keys with `aws configure export-credentials`, or \
@@ -36,6 +33,11 @@ const GOOGLE_HINT: &str = "set GOOGLE_APPLICATION_CREDENTIALS to a service accou
     use the service account of the instance or GKE Workload Identity, pass --instance-credentials";
 const AZURE_HINT: &str = "set AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, or the \
     variables of a service principal; to use a managed identity, pass --instance-credentials";
+
+/// The client of any provider.
+pub(super) trait Client: ObjectStore + MultipartStore + PaginatedListStore {}
+
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> Client for T {}
 
 /// The environment variables that are set and not blank.
 #[derive(Clone)]
@@ -85,7 +87,7 @@ pub(super) fn client(
     options: &Options,
     env: &Environment,
     needs_checksum: bool,
-) -> Result<Arc<dyn ObjectStore>, Error> {
+) -> Result<Arc<dyn Client>, Error> {
     // A total timeout would end long downloads. The caller limits each wait instead.
     let http = ClientOptions::new().with_timeout_disabled().with_allow_http(options.allow_http);
     let mut setup = Setup { bucket, options, env, http };
@@ -98,7 +100,7 @@ pub(super) fn client(
 }
 
 impl Setup<'_> {
-    fn s3(&self, needs_checksum: bool) -> Result<Arc<dyn ObjectStore>, Error> {
+    fn s3(&self, needs_checksum: bool) -> Result<Arc<dyn Client>, Error> {
         let mut builder = AmazonS3Builder::new().with_client_options(self.http.clone());
         if needs_checksum {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
@@ -144,7 +146,7 @@ impl Setup<'_> {
         self.require_header("session token", get(S3Key::Token))?;
         let endpoint = get(S3Key::S3Endpoint).or_else(|| get(S3Key::Endpoint));
         let allow_http = get(S3Key::Client(ClientConfigKey::AllowHttp));
-        let builder = builder.with_bucket_name(&self.bucket.name).with_retry(self.retry());
+        let builder = builder.with_bucket_name(&self.bucket.name).with_retry(no_retries());
         let builder = builder.with_http_connector(Connector);
         // Not all compatible stores implement the request that deletes several objects.
         let builder = builder.with_config(S3Key::DisableBulkDelete, "true");
@@ -153,7 +155,7 @@ impl Setup<'_> {
         })
     }
 
-    fn google(&self) -> Result<Arc<dyn ObjectStore>, Error> {
+    fn google(&self) -> Result<Arc<dyn Client>, Error> {
         let mut builder = GoogleCloudStorageBuilder::new().with_client_options(self.http.clone());
         let login = self.env.home_file(".config/gcloud/application_default_credentials.json");
         if let Some(path) = login {
@@ -176,14 +178,14 @@ impl Setup<'_> {
         self.require_header("bearer token", get(GoogleKey::BearerToken))?;
         let endpoint = get(GoogleKey::BaseUrl);
         let allow_http = get(GoogleKey::Client(ClientConfigKey::AllowHttp));
-        let builder = builder.with_bucket_name(&self.bucket.name).with_retry(self.retry());
+        let builder = builder.with_bucket_name(&self.bucket.name).with_retry(no_retries());
         let builder = builder.with_http_connector(Connector);
         self.build(endpoint, allow_http, |key, value| {
             builder.clone().with_config(GoogleKey::Client(key), value).build()
         })
     }
 
-    fn azure(&self) -> Result<Arc<dyn ObjectStore>, Error> {
+    fn azure(&self) -> Result<Arc<dyn Client>, Error> {
         let mut builder = MicrosoftAzureBuilder::new().with_client_options(self.http.clone());
         // The Azure CLI and App Service use these names, which `object_store` does not parse.
         for (name, key) in [
@@ -232,7 +234,7 @@ impl Setup<'_> {
         self.require_header("bearer token", get(AzureKey::Token))?;
         let endpoint = get(AzureKey::Endpoint);
         let allow_http = get(AzureKey::Client(ClientConfigKey::AllowHttp));
-        let builder = builder.with_container_name(&self.bucket.name).with_retry(self.retry());
+        let builder = builder.with_container_name(&self.bucket.name).with_retry(no_retries());
         let builder = builder.with_http_connector(Connector);
         self.build(endpoint, allow_http, |key, value| {
             builder.clone().with_config(AzureKey::Client(key), value).build()
@@ -240,12 +242,12 @@ impl Setup<'_> {
     }
 
     /// Checks the endpoint and builds the client. `build` applies one more HTTP setting first.
-    fn build<S: ObjectStore>(
+    fn build<S: Client>(
         &self,
         endpoint: Option<String>,
         allow_http: Option<String>,
         build: impl Fn(ClientConfigKey, &str) -> object_store::Result<S>,
-    ) -> Result<Arc<dyn ObjectStore>, Error> {
+    ) -> Result<Arc<dyn Client>, Error> {
         let is_plain = endpoint.map_or(Ok(false), |endpoint| self.is_plain_http(&endpoint))?;
         if is_plain && !is_true(allow_http) {
             let hint = Some("use an https:// endpoint, or pass --store-allow-http");
@@ -334,16 +336,6 @@ impl Setup<'_> {
         Ok(Profile::parse(self.env.get("AWS_PROFILE").unwrap_or("default"), &config, &credentials))
     }
 
-    fn retry(&self) -> RetryConfig {
-        let (init_backoff, max_backoff) = (Duration::from_millis(100), Duration::from_secs(2));
-        RetryConfig {
-            backoff: BackoffConfig { init_backoff, max_backoff, base: 3.0 },
-            max_retries: RETRIES_MAX,
-            // Stop retrying well before the deadline, so that the error names the real cause.
-            retry_timeout: self.options.timeout / 4,
-        }
-    }
-
     fn require_credentials(&self, has_credentials: bool, hint: &'static str) -> Result<(), Error> {
         if has_credentials || self.options.instance_credentials {
             return Ok(());
@@ -374,6 +366,12 @@ impl Setup<'_> {
     fn invalid(&self, problem: String, hint: Option<&'static str>) -> Error {
         Error::Configuration { url: self.bucket.to_string(), problem, hint }
     }
+}
+
+/// The caller retries instead. The client would reuse an expired signature, and would not repeat a
+/// request that was slow or has ended with S3's `RequestTimeout`.
+fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
 }
 
 /// Returns true for the values that `object_store` parses as true.

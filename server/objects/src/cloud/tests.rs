@@ -5,11 +5,13 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 
-use super::transfer::PART_BYTES;
+use super::parts::PART_BYTES_MIN;
 use super::*;
 use crate::location::{Kind, Location};
 use crate::store::Store;
 use crate::store::tests::read;
+
+mod transfers;
 
 /// Static credentials for all three providers.
 const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret GOOGLE_BEARER_TOKEN=t \
@@ -267,9 +269,10 @@ async fn upload_with_a_failed_part_is_aborted() {
         })
     });
     let mut upload = server.store(URLS[0]).upload("name").unwrap();
-    upload.write_all(&vec![0; PART_BYTES + 1]).unwrap();
-    assert!(matches!(upload.commit(), Err(Error::Denied { .. })));
-    assert_eq!(server.methods(), "post put delete");
+    let error = upload.write_all(&vec![0; PART_BYTES_MIN + 1]).unwrap_err();
+    assert!(matches!(Error::find(&error), Some(Error::Denied { .. })));
+    assert!(upload.commit().is_err());
+    assert_eq!(server.methods(), "post put put delete");
 }
 
 fn credentials_file(text: &str) -> (tempfile::NamedTempFile, String) {
@@ -299,7 +302,7 @@ fn upload_gets_a_checksum_if_the_bucket_requires_one() {
     store.put("second", b"data").unwrap();
     assert_eq!(server.methods(), "get put put get put");
     let mut upload = server.store(URLS[0]).upload("large").unwrap();
-    upload.write_all(&vec![0; PART_BYTES + 1]).unwrap();
+    upload.write_all(&vec![0; PART_BYTES_MIN + 1]).unwrap();
     upload.commit().unwrap();
     assert!(server.methods().ends_with("post put delete post put put post"));
 }
@@ -443,12 +446,12 @@ fn upload_whose_completion_was_not_confirmed_is_compared_with_the_object() {
             Some(match request.split(' ').next()? {
                 "post" if request.contains("uploadid=") => error(404, "NoSuchUpload"),
                 "post" => response(200, "<Result><UploadId>1</UploadId></Result>"),
-                "get" => response(200, &stored.repeat(PART_BYTES + 1)),
+                "get" => response(200, &stored.repeat(PART_BYTES_MIN + 1)),
                 _ => response(200, ""),
             })
         });
         let mut upload = server.store(URLS[0]).upload("name").unwrap();
-        upload.write_all(&vec![b'a'; PART_BYTES + 1]).unwrap();
+        upload.write_all(&vec![b'a'; PART_BYTES_MIN + 1]).unwrap();
         assert_eq!(upload.commit().is_ok(), is_same);
     }
 }
