@@ -63,8 +63,8 @@ fn agents_with_one_url_and_different_stores_each_fill_their_archive() {
 
 #[test]
 fn agent_never_works_beside_one_of_release_0_1_6_and_inherits_its_cursor() {
-    // The lock and the reader cursor of that release for the URL `archive`.
-    const NAME: &str = "holdfast/backup/d5fc5d9c";
+    // The lock and the reader cursor of that release for the URL `./archive`.
+    const NAME: &str = "holdfast/backup/c4fcbf87";
     let (node, archive) = (Node::start(), Archive::new());
     let revision = node.put("city", "Berlin");
     let agent = node.with_client(ClientOptions::default(), async |client| {

@@ -40,7 +40,7 @@ impl Downloader {
     }
 
     /// Returns the size of the object.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn object_bytes(&self) -> u64 {
         self.bytes
     }
 

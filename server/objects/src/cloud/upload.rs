@@ -96,7 +96,7 @@ impl Uploader {
     fn is_stored(&self) -> io::Result<bool> {
         let mut download = Downloader::start(&self.cloud, &self.name)?;
         let (mut checksum, mut buffer) = (crc32fast::Hasher::new(), vec![0; 64 << 10]);
-        if download.bytes() != self.written.0 {
+        if download.object_bytes() != self.written.0 {
             return Ok(false);
         }
         while let read @ 1.. = download.read(&mut buffer)? {

@@ -38,7 +38,9 @@ impl Archive {
         let http = ports::address();
         let log = self.0.path(&http);
         let mut command = node.client(&["backup", "follow", url, "--http", &http]);
-        command.current_dir(self.0.path(""));
+        if !url.starts_with('/') {
+            command.current_dir(self.0.path(""));
+        }
         if !flags.contains(&"--every") {
             command.args(["--every", "100ms"]);
         }
