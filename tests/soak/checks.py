@@ -278,6 +278,7 @@ def model_checks() -> Iterator[Check]:
 # The suites of `scripts/interop` that are too long for a release: the flags, the number of parts, and the seconds for each.
 # The parts of a random suite add up to its default size. More tests than cores can run at once if they mostly wait.
 ROTATING_SUITES = {
+    "backup-bad-link": ("", 1, 240),
     "backup-faults": ("", 1, 600),
     "backup-kubernetes": ("", 1, 240),
     # Below scale 1, the suite has no goals for speed.

@@ -44,11 +44,7 @@ class Proxy(BaseHTTPRequestHandler):
 
     def forward(self) -> None:
         body = self.read_body()
-        if len(body) < int(self.headers.get("Content-Length", 0)):
-            return
-        has_checksum = any(name.lower().startswith(("content-md5", "x-amz-checksum-")) for name in self.headers)
-        if Proxy.needs_checksum and self.command == "PUT" and not has_checksum:
-            self.respond(400, [("Content-Length", str(len(NO_CHECKSUM)))], NO_CHECKSUM)
+        if len(body) < int(self.headers.get("Content-Length", 0)) or self.intercept(body):
             return
         store = http.client.HTTPConnection("127.0.0.1", S3_PORT)
         store.request(self.command, self.path, body or None, dict(self.headers))
@@ -59,6 +55,14 @@ class Proxy(BaseHTTPRequestHandler):
             self.respond(502, [], b"")
             return
         self.respond(response.status, [it for it in response.getheaders() if it[0].lower() != "transfer-encoding"], contents)
+
+    def intercept(self, body: bytes) -> bool:
+        """Returns whether the request fails without reaching MinIO."""
+        has_checksum = any(name.lower().startswith(("content-md5", "x-amz-checksum-")) for name in self.headers)
+        is_refused = Proxy.needs_checksum and self.command == "PUT" and not has_checksum
+        if is_refused:
+            self.respond(400, [("Content-Length", str(len(NO_CHECKSUM)))], NO_CHECKSUM)
+        return is_refused
 
     def read_body(self) -> bytes:
         body, size = bytearray(), int(self.headers.get("Content-Length", 0))

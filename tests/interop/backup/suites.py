@@ -11,6 +11,7 @@ from interop.jobs import Job, Options, script
 MINIO = "minio-server=2025.01.20.14.49.07"
 SEAWEEDFS = "seaweedfs=4.18"
 AZURITE = "azurite@3.37.0"
+BAD_LINK_BYTES = 2_000_000_000
 
 
 def minio() -> Path:
@@ -27,6 +28,11 @@ def stores(_: Options) -> list[Job]:
     servers = {"minio": minio(), "seaweedfs": tools.conda(SEAWEEDFS) / "weed"}
     jobs = [Job(name, script("backup.stores", program), 900) for name, program in servers.items()]
     return [*jobs, Job("providers", script("backup.providers", minio(), azurite()), 900)]
+
+
+def bad_link(options: Options) -> list[Job]:
+    command = script("backup.bad_link", minio(), programs.LOGS.parent, str(round(BAD_LINK_BYTES * options.scale)))
+    return [Job("bad-link", command, 900 + 1800 * options.scale)]
 
 
 def faults(options: Options) -> list[Job]:
@@ -49,6 +55,7 @@ def kubernetes(_: Options) -> list[Job]:
 
 SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "backup-stores": stores,
+    "backup-bad-link": bad_link,
     "backup-faults": faults,
     "backup-recovery": recovery,
     "backup-kubernetes": kubernetes,
