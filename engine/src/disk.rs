@@ -35,6 +35,7 @@ pub mod open;
 mod overwrite_reserve;
 pub(crate) mod owner;
 mod path;
+pub(crate) mod refusal;
 pub(crate) mod region;
 pub(crate) mod relay;
 mod schedule;
@@ -373,7 +374,8 @@ pub(crate) const SHRINK_BYTES: u64 = 8 << 20;
 pub(crate) const FILE_METADATA_BYTES: u64 = 512 << 10;
 
 /// Returns whether `error` reports a full file system, an exceeded quota or a file size limit.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+/// [`refusal`] decides what that means for the engine.
+fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Only `wait` and the methods documented as blocking wait for the device.
 //! - A failed write, sync, rename or directory sync is fatal: nothing more is acknowledged (pitfall
-//!   P4).
+//!   P4). The exception is a [refusal](crate::disk::refusal) for lack of space.
 //! - A background job does one small step per completion, so that `turn` stays short.
 
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ use crate::damage::FaultyRange;
 use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
 use crate::disk::owner::Owner;
+use crate::disk::refusal::Refusing;
 use crate::disk::region::RegionWriter;
 use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync};
 use crate::error::{EngineError, Fault};
@@ -47,9 +48,12 @@ mod meta;
 mod space;
 mod values;
 
+/// A backend within the wrappers through which the engine uses it.
+type Layered<D> = Refusing<Encrypted<Limited<D>>>;
+
 /// The log and checkpoints of one data directory.
 pub struct Engine<D: Disk> {
-    disk: Encrypted<Limited<D>>,
+    disk: Layered<D>,
     /// The directory's path, for error messages.
     dir: String,
     meta: Meta,
@@ -132,7 +136,7 @@ impl<D: Disk> std::fmt::Debug for Engine<D> {
 }
 
 impl<D: Disk> Engine<D> {
-    pub(crate) fn new(disk: Encrypted<Limited<D>>, dir: String, parts: Parts) -> Engine<D> {
+    pub(crate) fn new(disk: Layered<D>, dir: String, parts: Parts) -> Engine<D> {
         let Parts { meta, mut slots, log, values, cleaning, retained, spare, copies, is_read_only } =
             parts;
         let needs = space::needs(&log, &values, &retained);
@@ -330,6 +334,7 @@ impl<D: Disk> Engine<D> {
             self.next_return_us(),
             self.scrub.next_due_us(),
             self.retained.next_due_us(),
+            self.disk.next_due_us(),
         ])
     }
 
@@ -554,6 +559,10 @@ impl<D: Disk> Engine<D> {
             Owner::Returning => self.complete_return(now_us, result),
             Owner::Meta => self.complete_meta_update(now_us, result),
             Owner::Removal => self.retained.complete(now_us, result),
+            Owner::Cleanup => match self.disk.complete_cleanup(result)? {
+                Some(awaited) => self.handle_completion(awaited, now_us, acknowledged, events),
+                None => Ok(()),
+            },
             Owner::Spare => self.spare.complete(now_us, result, &mut self.disk),
             Owner::Checkpoint(origin, _) => {
                 let writer = self.writers[checkpoints::writer_of(origin)].as_mut();
@@ -628,6 +637,7 @@ impl<D: Disk> Engine<D> {
     fn advance_jobs(&mut self, now_us: u64) {
         self.advance_meta_change();
         self.retained.advance(now_us, &mut self.disk);
+        self.disk.clean_up(now_us);
         let (scrub, mut context) = self.scrub_with_context();
         scrub.advance(now_us, &mut context);
         self.reserve_space(now_us);

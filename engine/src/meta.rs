@@ -204,15 +204,9 @@ pub(crate) fn load(io: &mut Blocking<'_>, dir: &str) -> Result<Loaded, OpenError
     })
 }
 
-/// Durably replaces `META`.
+/// Durably replaces `META`. After a refusal the current `META` is unchanged, and the call can be
+/// retried. After any other error it is unknown which version is in effect.
 pub(crate) fn store(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenError> {
-    write_next(io, meta)?;
-    commit_next(io)
-}
-
-/// Writes the new `META` to a temporary file. On failure the current `META` is unchanged, and the
-/// call can be retried.
-pub(crate) fn write_next(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenError> {
     io.remove_if_exists(META_TEMPORARY_PATH)?;
     let file = io.create(META_TEMPORARY_PATH)?;
     let buf = WriteBuf::Owned(Arc::new(encode_twice(meta)));
@@ -220,12 +214,7 @@ pub(crate) fn write_next(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenE
     let written = io.run("write", META_TEMPORARY_PATH, write);
     let synced = written.and_then(|_| io.run("sync", META_TEMPORARY_PATH, Op::Sync { file }));
     io.run("close", META_TEMPORARY_PATH, Op::Close { file })?;
-    synced.map(drop)
-}
-
-/// Renames the file from [`write_next`] to `META`. On failure it is unknown which version is in
-/// effect.
-pub(crate) fn commit_next(io: &mut Blocking<'_>) -> Result<(), OpenError> {
+    synced?;
     io.rename(META_TEMPORARY_PATH, META_PATH)?;
     if mutant::is(Mutant::MetaDirNotSynced) {
         return Ok(());

@@ -1,6 +1,6 @@
 //! Recognizes the names of log files and checkpoints, which [`crate::format`] builds.
 
-use crate::format::{CHECKPOINT_DIR, SPARE_PATH};
+use crate::format::{CHECKPOINT_DIR, SLOT_DIR, SPARE_PATH};
 
 pub(crate) enum SlotName {
     Slot,
@@ -48,6 +48,17 @@ pub(crate) fn checkpoint_name(name: &str) -> Option<CheckpointName> {
             let number = digits.parse().ok().filter(|number: &u32| number.to_string() == digits)?;
             Some(CheckpointName::Part(index, number))
         }
+    }
+}
+
+/// Whether `path` is a log file or checkpoint that does not have its final name yet.
+pub(crate) fn is_temporary(path: &str) -> bool {
+    match path.split_once('/') {
+        Some((SLOT_DIR, name)) => matches!(slot_number(name), Some((_, SlotName::Temporary))),
+        Some((CHECKPOINT_DIR, name)) => {
+            matches!(checkpoint_name(name), Some(CheckpointName::Temporary | CheckpointName::Spare))
+        }
+        Some(_) | None => false,
     }
 }
 

@@ -8,6 +8,8 @@
 //! Invariants:
 //! - A directory that is rejected for its content is left unchanged.
 //! - Opening is idempotent, even after a crash or an I/O error during an earlier open.
+//! - A directory that has a log file opens on a full disk. The cleanup that the file system refuses
+//!   is left to the engine or to the next start.
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,15 +24,16 @@ use crate::checkpoint::reader::verify;
 use crate::checkpoint::reserve::{Spare, SpareFile};
 use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
 use crate::damage::Check;
-use crate::disk::blocking::Blocking;
+use crate::disk::blocking::{Blocking, was_refused};
 use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
-use crate::disk::{Disk, FileId, Op, is_full};
+use crate::disk::refusal::Refusing;
+use crate::disk::{Disk, FileId, Op};
 use crate::engine::{Engine, Parts};
 use crate::error::{OpenError, Unusable};
 use crate::format::{
-    BLOCK_BYTES, CHECKPOINT_DIR, CHECKPOINT_HEADER_BYTES, META_TEMPORARY_PATH, SLOT_DIR,
-    SPARE_PATH, checkpoint_path, part_path,
+    BLOCK_BYTES, CHECKPOINT_DIR, CHECKPOINT_HEADER_BYTES, SLOT_DIR, SPARE_PATH, checkpoint_path,
+    part_path,
 };
 use crate::log::Log;
 use crate::log::recovery::{RecoveredLog, RecoveryInput, recover};
@@ -105,7 +108,7 @@ pub fn open_with<D: Disk>(
 ) -> Result<Opened<D>, OpenError> {
     options.validate()?;
     let options = options.seeded();
-    let mut disk = Encrypted::new(Limited::new(disk, options.space_bytes_max));
+    let mut disk = Refusing::new(Encrypted::new(Limited::new(disk, options.space_bytes_max)));
     let (loaded, created) =
         Opening::new(&mut disk, dir_for_messages).load_or_create_meta(&options, identity)?;
     let (mut opening, mut meta) =
@@ -116,8 +119,9 @@ pub fn open_with<D: Disk>(
     let checkpoints = opening.checkpoints(&meta, sink)?;
     opening.check_referenced_slots(&files, &checkpoints)?;
     let (log, copies) = opening.recover(&meta, &files, &checkpoints, &options)?;
-    let (kept, parts) = opening.clean_up(checkpoints, &log)?;
-    opening.clean_up_tombstones(&meta)?;
+    let newest = checkpoints.newest();
+    let retained = opening.clean_up(checkpoints, &log)?;
+    let unemptied = opening.clean_up_tombstones(&meta)?;
     opening.update_meta(&mut meta)?;
     if files.is_empty() {
         files.insert(0, opening.make_first_slot(&meta)?);
@@ -126,9 +130,12 @@ pub fn open_with<D: Disk>(
     }
     let spare = Spare::new(opening.spare()?);
     let (report, tombstones) = (opening.report, opening.tombstones);
-    let recovered = recovered(created, &log, &kept, report);
+    for file in unemptied {
+        disk.empty_later(file);
+    }
+    let recovered = recovered(created, &log, newest, report);
     let slots = SlotTable::new(&files, tombstones, &options);
-    let parts = assemble(meta, options, log, slots, Retained::new(kept, parts));
+    let parts = assemble(meta, options, log, slots, retained);
     Ok(Opened { engine: Engine::new(disk, dir, Parts { spare, copies, ..parts }), recovered })
 }
 
@@ -140,7 +147,7 @@ pub(crate) fn open_read_only<D: Disk>(
     options: Options,
     node: u64,
 ) -> Result<Opened<D>, OpenError> {
-    let mut disk = Encrypted::new(Limited::new(disk, 0));
+    let mut disk = Refusing::new(Encrypted::new(Limited::new(disk, 0)));
     let (mut opening, meta) =
         Opening::existing(&mut disk, dir_for_messages, options.keyring.as_deref())?;
     let dir = opening.dir.clone();
@@ -157,7 +164,7 @@ pub(crate) fn open_read_only<D: Disk>(
     let (log, _) = opening.recover(&meta, &files, &checkpoints, &options)?;
     let corrupt = checkpoints.bad.iter().map(|(index, check)| (checkpoint_path(*index), *check));
     let report = Report { quarantined: corrupt.collect(), ..opening.report };
-    let recovered = recovered(false, &log, &checkpoints.good, report);
+    let recovered = recovered(false, &log, checkpoints.newest(), report);
     let slots = SlotTable::new(&files, opening.tombstones, &options);
     let parts = assemble(meta, options, log, slots, Retained::new(checkpoints.good, Vec::new()));
     Ok(Opened { engine: Engine::new(disk, dir, Parts { is_read_only: true, ..parts }), recovered })
@@ -184,13 +191,13 @@ fn assemble(
 fn recovered(
     created: bool,
     log: &RecoveredLog,
-    kept: &[CheckpointFile],
+    checkpoint: Option<CheckpointInfo>,
     report: Report,
 ) -> Recovered {
     Recovered {
         created,
         hard_state: log.hard_state,
-        checkpoint: kept.first().map(CheckpointFile::info),
+        checkpoint,
         log_start: log.index.start(),
         last: log.index.last(),
         committed: log.committed.min(log.index.last().index),
@@ -232,15 +239,20 @@ struct Checkpoints {
     /// The valid checkpoints, newest first.
     good: Vec<CheckpointFile>,
     bad: Vec<(u64, Check)>,
-    /// The paths to delete. These are the checkpoints older than the two retained ones, and the
-    /// unusable files of a partially received snapshot.
+    /// The paths of the checkpoints that are older than the two retained ones.
     superseded: Vec<String>,
+    /// The paths of the unusable files of a partially received snapshot.
+    stale_parts: Vec<String>,
     /// The files received so far of an interrupted snapshot transfer, in order. That snapshot is
     /// newer than every checkpoint.
     parts: Vec<CheckpointFile>,
 }
 
 impl Checkpoints {
+    fn newest(&self) -> Option<CheckpointInfo> {
+        self.good.first().map(CheckpointFile::info)
+    }
+
     /// Returns log files that are known not to have been reused since the newest valid checkpoint
     /// became durable. These are the files that store its values. They are safe because a
     /// checkpoint is retained until two newer ones are durable.
@@ -270,9 +282,19 @@ impl<'a> Opening<'a> {
 impl Opening<'_> {
     fn make_dirs(&mut self) -> Result<(), OpenError> {
         for dir in [SLOT_DIR, CHECKPOINT_DIR] {
-            self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
+            self.make_dir(dir)?;
         }
         self.io.sync_dir("")
+    }
+
+    /// Creates the subdirectory `dir` if it is missing. A full disk may refuse that even if it
+    /// exists.
+    fn make_dir(&mut self, dir: &str) -> Result<(), OpenError> {
+        let made = self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() });
+        if made.is_err() && self.io.list("")?.iter().any(|name| name == dir) {
+            return was_refused(made).map(drop);
+        }
+        made.map(drop)
     }
 
     /// Whether a crash has interrupted the creation of the directory before [`Opening::make_dirs`]
@@ -287,13 +309,10 @@ impl Opening<'_> {
     /// Replaces `META` with `next_meta`, if set. If the disk is full, the next startup tries again.
     fn update_meta(&mut self, meta: &mut Meta) -> Result<(), OpenError> {
         let Some(next) = self.next_meta.take() else { return Ok(()) };
-        match meta::write_next(&mut self.io, &next) {
-            Ok(()) => meta::commit_next(&mut self.io).map(|()| *meta = next),
-            Err(OpenError::Io { source, .. }) if is_full(&source) => {
-                self.io.remove_if_exists(META_TEMPORARY_PATH)
-            }
-            Err(error) => Err(error),
+        if !was_refused(meta::store(&mut self.io, &next))? {
+            *meta = next;
         }
+        Ok(())
     }
 
     /// Reads the two newest checkpoints, and older ones until one is valid. Only the first valid
@@ -366,14 +385,14 @@ impl Opening<'_> {
                 let part = if is_next { self.part(meta, index, &path)? } else { None };
                 match part {
                     Some(part) => found.parts.push(part),
-                    None => found.superseded.push(path),
+                    None => found.stale_parts.push(path),
                 }
             }
         }
         let others = numbers.into_iter().flat_map(|(index, numbers)| {
             numbers.into_iter().map(move |number| part_path(index, number))
         });
-        found.superseded.extend(others);
+        found.stale_parts.extend(others);
         Ok(())
     }
 
@@ -386,7 +405,9 @@ impl Opening<'_> {
         path: &str,
     ) -> Result<Option<CheckpointFile>, OpenError> {
         let (file, bytes) = self.io.open(path)?;
-        let part = self.read_checkpoint(meta, index, file, bytes, Extent::Ends).ok();
+        // A file that only a faulty read has rejected could outlast the log files with its values.
+        let mut read = || self.read_checkpoint(meta, index, file, bytes, Extent::Ends).ok();
+        let part = read().or_else(read);
         if part.is_none() {
             self.io.run("close", path, Op::Close { file })?;
         }
@@ -537,27 +558,47 @@ impl Opening<'_> {
         }
     }
 
-    /// Renames corrupt checkpoints, to keep them for inspection, and deletes unfinished and
-    /// superseded files. Returns the valid checkpoints and the files of a partially received
-    /// snapshot.
+    /// Deletes unfinished and superseded files, and renames corrupt checkpoints to keep them for
+    /// inspection. Returns the valid checkpoints and the files of a partially received snapshot.
     fn clean_up(
         &mut self,
         checkpoints: Checkpoints,
         log: &RecoveredLog,
-    ) -> Result<(Vec<CheckpointFile>, Vec<CheckpointFile>), OpenError> {
+    ) -> Result<Retained, OpenError> {
+        let unfinished = std::mem::take(&mut self.unfinished);
+        self.remove_each(unfinished)?;
+        let superseded = self.remove_each(checkpoints.superseded)?;
+        let stale_parts = self.remove_each(checkpoints.stale_parts)?;
         for (index, check) in checkpoints.bad {
             assert!(index <= log.index.last().index);
-            self.quarantine(index, check)?;
-        }
-        for path in self.unfinished.iter().chain(&checkpoints.superseded) {
-            self.io.remove_if_exists(path)?;
+            // Without the corrupt file, the next start would take a superseded one for the fallback.
+            let path = if superseded.is_empty() {
+                self.quarantine(index)?
+            } else {
+                checkpoint_path(index)
+            };
+            self.report.quarantined.push((path, check));
         }
         self.io.sync_dir(SLOT_DIR)?;
         self.io.sync_dir(CHECKPOINT_DIR)?;
-        Ok((checkpoints.good, checkpoints.parts))
+        let mut retained = Retained::new(checkpoints.good, checkpoints.parts);
+        retained.remove_again(superseded, stale_parts);
+        Ok(retained)
     }
 
-    fn quarantine(&mut self, index: u64, check: Check) -> Result<(), OpenError> {
+    /// Removes files, and returns the paths of those whose removal was refused.
+    fn remove_each(&mut self, paths: Vec<String>) -> Result<Vec<String>, OpenError> {
+        let mut refused = Vec::new();
+        for path in paths {
+            if was_refused(self.io.remove_if_exists(&path))? {
+                refused.push(path);
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Renames a corrupt checkpoint, if the disk has space for that. Returns its path.
+    fn quarantine(&mut self, index: u64) -> Result<String, OpenError> {
         let taken = self.io.list(CHECKPOINT_DIR)?;
         let name = format!("{index:016x}.ckpt");
         let free = (0..=taken.len()).map(|n| format!("{name}.bad.{n}"));
@@ -566,11 +607,10 @@ impl Opening<'_> {
         let target = format!("{CHECKPOINT_DIR}/{target}");
         if mutant::is(Mutant::DamageRemoved) {
             self.io.remove_if_exists(&checkpoint_path(index))?;
-        } else {
-            self.io.rename(&checkpoint_path(index), &target)?;
+        } else if was_refused(self.io.rename(&checkpoint_path(index), &target))? {
+            return Ok(checkpoint_path(index));
         }
-        self.report.quarantined.push((target, check));
-        Ok(())
+        Ok(target)
     }
 
     /// Opens the spare file that reserves space for the next checkpoint, if it exists.

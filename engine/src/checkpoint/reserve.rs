@@ -21,10 +21,11 @@ use std::io;
 
 use crate::checkpoint::bytes::file_bytes_of;
 use crate::checkpoint::retention::RETAINED_COUNT;
-use crate::disk::blocking::Blocking;
+use crate::disk::blocking::{Blocking, was_refused};
 use crate::disk::health::is_low_on_free_space;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
+use crate::disk::refusal::is_refusal;
+use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US};
 use crate::error::{Fault, OpenError};
 use crate::format::SPARE_PATH;
 use crate::mutant::{self, Mutant};
@@ -209,7 +210,9 @@ impl Spare {
             return Ok(false);
         };
         let bytes = spare.bytes.saturating_sub(bytes);
-        io.run("truncate", SPARE_PATH, Op::Allocate { file: spare.file, bytes })?;
+        if was_refused(io.run("truncate", SPARE_PATH, Op::Allocate { file: spare.file, bytes }))? {
+            return Ok(false);
+        }
         spare.bytes = bytes;
         Ok(true)
     }
@@ -342,8 +345,8 @@ impl Spare {
         result: io::Result<Done>,
         disk: &mut dyn Disk,
     ) -> Result<(), Fault> {
-        let is_full = result.as_ref().is_err_and(is_full);
-        if is_full {
+        let is_refused = result.as_ref().is_err_and(is_refusal);
+        if is_refused {
             self.failure = Some(match self.failure {
                 None => (Lack::Margin, now_us),
                 Some(_) => (Lack::Needed, now_us.saturating_add(RETRY_US)),
@@ -353,8 +356,8 @@ impl Spare {
             (State::Creating, Ok(Done::Opened { file, .. })) => {
                 self.grow(SpareFile { file, bytes: 0 }, disk);
             }
-            (State::Creating, Err(_)) if is_full => self.state = State::Missing,
-            (State::Growing { from, .. }, Err(_)) if is_full => self.state = State::Ready(from),
+            (State::Creating, Err(_)) if is_refused => self.state = State::Missing,
+            (State::Growing { from, .. }, Err(_)) if is_refused => self.state = State::Ready(from),
             (State::Growing { from, bytes }, Ok(_)) => {
                 // If the file was shrunk to lend space, the earlier failure to extend it still
                 // holds.

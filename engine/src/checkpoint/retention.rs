@@ -18,7 +18,8 @@ use std::io;
 
 use crate::checkpoint::bytes::file_bytes_of;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, RETRY_US, SHRINK_BYTES, is_full};
+use crate::disk::refusal::is_refusal;
+use crate::disk::{Class, Disk, Done, FileId, Op, RETRY_US, SHRINK_BYTES};
 use crate::error::Fault;
 use crate::format::{CHECKPOINT_DIR, checkpoint_path, part_path};
 use crate::mutant::{self, Mutant};
@@ -126,6 +127,13 @@ impl Retained {
         let mut retained = Retained { kept, parts, ..Retained::default() };
         retained.refresh_infos();
         retained
+    }
+
+    /// Schedules the deletions that the file system has refused at startup.
+    pub(crate) fn remove_again(&mut self, checkpoints: Vec<String>, parts: Vec<String>) {
+        let sync = (!parts.is_empty()).then_some(Removal::SyncAfterParts);
+        self.removals.extend(checkpoints.into_iter().map(Removal::Remove));
+        self.removals.extend(parts.into_iter().map(Removal::RemovePart).chain(sync));
     }
 
     pub(crate) fn infos(&self) -> &[CheckpointInfo] {
@@ -362,10 +370,11 @@ impl Retained {
     /// Handles the completion of a deletion step. A missing file counts as deleted.
     ///
     /// Some file systems need free space to unlink or truncate a file. A failed unlink is retried
-    /// later, which also frees the blocks. A failed directory sync is fatal, like any failed sync.
+    /// later, which also frees the blocks.
     pub(crate) fn complete(&mut self, now_us: u64, result: io::Result<Done>) -> Result<(), Fault> {
         let removal = self.removing.take().expect("a deletion step is in flight");
         let is_part = |removal: &Removal| matches!(removal, Removal::RemovePart(_));
+        let is_checkpoint = |removal: &Removal| matches!(removal, Removal::Remove(_));
         match (removal, result) {
             // The unlink of a snapshot file failed, so the file would reappear after a restart. The
             // log files that store its values must not be reused yet.
@@ -376,22 +385,21 @@ impl Retained {
                 self.deleting_part_slots.clear();
                 self.has_changed = true;
             }
-            (Removal::SyncAfterCheckpoint, Ok(_)) => self.has_changed = true,
-            // Recovery would still use this checkpoint as the fallback, so its log must stay.
-            (removal @ Removal::Remove(_), Err(error))
-                if is_full(&error) && self.is_fallback_dropped =>
+            // Recovery would use the file that remains as the fallback, so the log must stay.
+            (removal @ Removal::SyncAfterCheckpoint, Ok(_))
+                if self.is_fallback_dropped && self.failed.iter().any(is_checkpoint) =>
             {
                 self.retry_later(now_us, removal);
-                self.retry_later(now_us, Removal::SyncAfterCheckpoint);
             }
+            (Removal::SyncAfterCheckpoint, Ok(_)) => self.has_changed = true,
             (removal @ (Removal::Remove(_) | Removal::RemovePart(_)), Err(error))
-                if is_full(&error) =>
+                if is_refusal(&error) =>
             {
                 self.retry_later(now_us, removal);
             }
             (Removal::Remove(_) | Removal::RemovePart(_), Err(error))
                 if error.kind() == io::ErrorKind::NotFound => {}
-            (Removal::Shrink(..) | Removal::Close(_), Err(error)) if is_full(&error) => {}
+            (Removal::Shrink(..), Err(error)) if is_refusal(&error) => {}
             (_, Ok(_)) => {}
             (_, Err(source)) => {
                 return Err(Fault { what: "remove an old checkpoint".to_owned(), source });
@@ -451,15 +459,5 @@ mod tests {
         }
         assert!(!retained.is_deleting_parts());
         assert_eq!((retained.slots(), retained.next_due_us()), (BTreeSet::new(), None));
-    }
-
-    #[test]
-    fn directory_sync_failure_is_fatal_even_on_full_disk() {
-        let mut retained = Retained::new(Vec::new(), vec![part(vec![4])]);
-        retained.drop_parts();
-        assert_eq!(step(&mut retained, 0), Some(true));
-        retained.complete(0, Ok(Done::Nothing)).unwrap();
-        assert_eq!(step(&mut retained, 0), Some(false));
-        assert!(retained.complete(0, Err(io::ErrorKind::StorageFull.into())).is_err());
     }
 }

@@ -5,7 +5,7 @@
 //! Invariants:
 //! - Each byte is written to the file once.
 //! - The file gets its final name only after all of it has been read back.
-//! - A failed checkpoint leaves no file behind.
+//! - A failed checkpoint leaves no file behind, except a temporary one that is removed later.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +21,8 @@ use crate::checkpoint::reserve::SpareFile;
 use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::Check;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, WriteBuf, WriteSync, is_full};
+use crate::disk::refusal::is_refusal;
+use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, WriteBuf, WriteSync};
 use crate::error::{CheckpointError, Fault};
 use crate::format::{
     CHECKPOINT_BLOCK_BODY_BYTES, CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCK_HEADER_BYTES,
@@ -374,23 +375,19 @@ impl CheckpointWriter {
         Ok(self.proceed(disk))
     }
 
-    /// Handles an I/O error. A failed read-back fails only this checkpoint, and so does a full file
-    /// system while the file is created, filled or trimmed. A lack of space beyond the next
-    /// write is ignored. Other errors halt the engine.
+    /// Handles an I/O error. A failed read-back fails only this checkpoint, and so does a refusal. A
+    /// lack of space beyond the next write is ignored. Other errors halt the engine.
     fn handle_error(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
-        let may_be_full = matches!(self.state, State::Creating | State::Filling | State::Trimming);
         if let Some(bytes) = self.fallback_bytes.take()
-            && is_full(&error)
+            && is_refusal(&error)
         {
             (self.allocated, self.growth_bytes) = (bytes, 0);
             return Ok(());
         }
-        let failure = if may_be_full && is_full(&error) {
-            CheckpointError::NoSpace { source: Arc::new(error) }
+        let failure = if is_refusal(&error) {
+            self.failure.take().unwrap_or(CheckpointError::NoSpace { source: Arc::new(error) })
         } else if self.state == State::Verifying {
             self.unverified(Check::Unreadable)
-        } else if self.state == State::Failing && is_full(&error) {
-            return Ok(());
         } else {
             let path = self.final_path.clone();
             return Err(Fault { what: format!("{} {path}", self.verb()), source: error });

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::buffer::{AlignedBuf, FramePool};
 use crate::disk::owner::Owner;
+use crate::disk::refusal::is_refusal;
 use crate::disk::{Class, Completion, Disk, Done, FileId, Op, OpenMode};
 use crate::error::{OpenError, Unusable};
 use crate::format::BLOCK_BYTES;
@@ -38,6 +39,15 @@ pub(crate) struct Piece<'a> {
     pub(crate) bytes: &'a [u8],
     /// The offsets of blocks that returned a read error.
     pub(crate) unreadable: Vec<u64>,
+}
+
+/// Returns whether a blocking step was refused for lack of space. Passes on any other error.
+pub(crate) fn was_refused<T>(result: Result<T, OpenError>) -> Result<bool, OpenError> {
+    match result {
+        Ok(_) => Ok(false),
+        Err(OpenError::Io { source, .. }) if is_refusal(&source) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 impl<'a> Blocking<'a> {
@@ -137,6 +147,7 @@ impl<'a> Blocking<'a> {
                 | Owner::Warming
                 | Owner::Returning
                 | Owner::Meta
+                | Owner::Cleanup
                 | Owner::Cleaner(_) => self.other_completions.push(completion),
             }
         }

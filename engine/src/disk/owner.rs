@@ -37,6 +37,8 @@ pub(crate) enum Owner {
     Returning,
     /// A step of replacing `META` without blocking.
     Meta,
+    /// Another attempt at a removal or truncation that a full disk has refused.
+    Cleanup,
 }
 
 const SHIFT: u32 = 56;
@@ -61,6 +63,7 @@ impl Owner {
             Owner::ZeroFill => (20, 0),
             Owner::Returning => (21, 0),
             Owner::Meta => (22, 0),
+            Owner::Cleanup => (23, 0),
         };
         assert!(number <= NUMBER);
         Tag(kind << SHIFT | number)
@@ -85,6 +88,7 @@ impl Owner {
             20 => Owner::ZeroFill,
             21 => Owner::Returning,
             22 => Owner::Meta,
+            23 => Owner::Cleanup,
             kind => unreachable!("no operation was submitted with kind {kind}"),
         }
     }
@@ -113,6 +117,7 @@ mod tests {
             Owner::Warming,
             Owner::Returning,
             Owner::Meta,
+            Owner::Cleanup,
         ] {
             assert_eq!(Owner::of(owner.tag()), owner);
         }

@@ -26,7 +26,9 @@
 //!   later sync restores the lost ones.
 //! - A write can be lost or misdirected and still report success. A read can return flipped bits or
 //!   data from another location. Stored bits can flip ([`SimDisk::flip_bit`]).
-//! - The device has a limited capacity, and can stall.
+//! - The device has a limited capacity, and can stall. Any operation that changes the disk can be
+//!   refused for lack of space, on request ([`SimDisk::refuse_after`]) or while the disk is nearly
+//!   full ([`SimFaults::refusal_ppm`]).
 //!
 //! The test driver controls time: [`SimDisk::advance`] moves the clock, and [`SimDisk::next_due`]
 //! returns the next completion time. During startup, when no driver runs, [`Disk::wait`] advances
@@ -50,11 +52,13 @@ mod faults;
 mod file;
 mod image;
 mod random;
+mod refusals;
 mod volume;
 
 use self::core::Core;
 pub use faults::{OpKind, SimCounters, SimFaults};
 use random::Random;
+pub use refusals::Refused;
 use volume::Volume;
 
 const SECTOR_BYTES: usize = 512;
@@ -285,6 +289,18 @@ impl SimDisk {
     /// Like [`SimDisk::fail_next`], but first skips `skip` operations of `kind`.
     pub fn fail_after(&self, kind: OpKind, skip: u64, error: io::ErrorKind) {
         self.core.lock().fail_after(kind, skip, error);
+    }
+
+    /// Refuses `count` operations with `error`, after `skip` operations that could be refused. Only
+    /// the first can be one whose space is [preallocated](Refused::is_preallocated).
+    pub fn refuse_after(&self, skip: u64, count: u64, error: io::ErrorKind) {
+        let planned = Some(refusals::Plan { skip, count, error });
+        self.core.lock().refusals = refusals::Refusals { planned, first: None };
+    }
+
+    /// Ends the refusals of [`SimDisk::refuse_after`], and returns the first one.
+    pub fn end_refusals(&self) -> Option<Refused> {
+        std::mem::take(&mut self.core.lock().refusals).first
     }
 
     /// Makes the next submitted write report success without changing anything.

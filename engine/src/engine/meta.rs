@@ -6,9 +6,9 @@
 use std::io;
 
 use super::Engine;
-use crate::disk::blocking::Blocking;
+use crate::disk::blocking::{Blocking, was_refused};
 use crate::disk::owner::Owner;
-use crate::disk::{Completion, Disk, Done, FILE_METADATA_BYTES, RETRY_US, is_full};
+use crate::disk::{Completion, Disk, Done, FILE_METADATA_BYTES, RETRY_US};
 use crate::error::{EngineError, Fault, OpenError};
 use crate::format::META_APPLICATION_BYTES_MAX;
 use crate::meta::{self, private, update::Progress, update::Update};
@@ -81,23 +81,19 @@ impl<D: Disk> Engine<D> {
         self.await_meta_update().map_err(|fault| self.halt(fault.into()))?;
         let meta = Meta { application: bytes, slots_min: self.slots.end(), ..self.meta.clone() };
         let mut io = Blocking::new(&mut self.disk, &self.dir);
-        let mut written = meta::write_next(&mut io, &meta);
-        if lacks_space(&written) {
-            written = match self.spare.shrink(FILE_METADATA_BYTES, &mut io) {
-                Ok(true) => meta::write_next(&mut io, &meta),
-                Ok(false) => written,
-                Err(error) => Err(error),
-            };
-        }
-        let is_full = lacks_space(&written);
-        let stored = written.and_then(|()| meta::commit_next(&mut io));
+        let is_refused = was_refused(meta::store(&mut io, &meta)).and_then(|is_refused| {
+            if is_refused && self.spare.shrink(FILE_METADATA_BYTES, &mut io)? {
+                return was_refused(meta::store(&mut io, &meta));
+            }
+            Ok(is_refused)
+        });
         self.completions.extend(io.into_other_completions());
-        match stored {
-            Ok(()) => {
+        match is_refused {
+            Ok(false) => {
                 self.meta = meta;
                 Ok(())
             }
-            Err(_) if is_full => Err(EngineError::NoSpace),
+            Ok(true) => Err(EngineError::NoSpace),
             Err(OpenError::Io { what, source }) => Err(self.halt(EngineError::Io { what, source })),
             Err(other) => unreachable!("storing META only fails on the device: {other}"),
         }
@@ -119,7 +115,7 @@ impl<D: Disk> Engine<D> {
     /// rest of `META`, it is encrypted in an encrypted directory.
     pub(crate) fn private_value(&mut self) -> Vec<u8> {
         let mut stored = self.meta.application.clone();
-        self.disk.decrypt_meta(&mut stored);
+        self.disk.inner().decrypt_meta(&mut stored);
         private::decode(&stored).to_vec()
     }
 
@@ -135,7 +131,7 @@ impl<D: Disk> Engine<D> {
         };
         let meta = match &change {
             MetaChange::PrivateValue(value) => {
-                let application = self.disk.encrypt_meta(private::encode(value));
+                let application = self.disk.inner().encrypt_meta(private::encode(value));
                 Meta { application, ..self.meta.clone() }
             }
             MetaChange::RaiseFormat => self.meta.clone().allowing_tombstones(),
@@ -246,8 +242,4 @@ impl<D: Disk> Engine<D> {
         }
         Ok(())
     }
-}
-
-fn lacks_space(written: &Result<(), OpenError>) -> bool {
-    matches!(written, Err(OpenError::Io { source, .. }) if is_full(source))
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::encode_twice;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, WriteBuf, WriteSync, is_full};
+use crate::disk::refusal::is_refusal;
+use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, WriteBuf, WriteSync};
 use crate::error::Fault;
 use crate::format::{META_PATH, META_TEMPORARY_PATH};
 use crate::types::Meta;
@@ -75,12 +76,10 @@ impl Update {
             }
             (Step::Renaming, Ok(_)) => (Step::SyncingDir, Op::SyncDir { path: String::new() }),
             (Step::SyncingDir, Ok(_)) => return Ok(Progress::Durable(meta)),
-            (Step::Writing(file) | Step::Syncing(file), Err(error)) if is_full(&error) => {
+            (Step::Writing(file) | Step::Syncing(file), Err(error)) if is_refusal(&error) => {
                 (Step::Abandoning, Op::Close { file })
             }
-            (Step::Clearing | Step::Creating | Step::Renaming, Err(error)) if is_full(&error) => {
-                return Ok(Progress::NoSpace);
-            }
+            (_, Err(error)) if is_refusal(&error) => return Ok(Progress::NoSpace),
             (Step::Abandoning, _) => return Ok(Progress::NoSpace),
             (_, Err(source)) => return Err(Fault { what: format!("replace {META_PATH}"), source }),
         };

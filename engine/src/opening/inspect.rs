@@ -11,6 +11,7 @@ use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::{Check, Damage};
 use crate::disk::Disk;
 use crate::disk::encrypted::Encrypted;
+use crate::disk::refusal::Refusing;
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, checkpoint_path, slot_path};
 use crate::keyring::Keyring;
@@ -84,7 +85,7 @@ pub fn verify_with<D: Disk>(
     dir_for_messages: &Path,
     keyring: Option<&dyn Keyring>,
 ) -> Result<Inspection, OpenError> {
-    let mut disk = Encrypted::new(disk);
+    let mut disk = Refusing::new(Encrypted::new(disk));
     let (mut opening, meta) = Opening::existing(&mut disk, dir_for_messages, keyring)?;
     let files = opening.slots(&meta)?;
     let checkpoints = opening.checkpoints(&meta, &mut DiscardSink)?;
@@ -94,7 +95,7 @@ pub fn verify_with<D: Disk>(
     let (log, _) = opening.recover(&meta, &files, &checkpoints, &Options::default())?;
     let (held, rotten) = opening.held(&meta, &files, &checkpoints, &log)?;
     let kept: Vec<CheckpointInfo> = checkpoints.good.iter().map(CheckpointFile::info).collect();
-    let recovered = recovered(false, &log, &checkpoints.good, opening.report);
+    let recovered = recovered(false, &log, checkpoints.newest(), opening.report);
     Ok(Inspection { meta, recovered, checkpoints: kept, damaged, held, rotten })
 }
 
@@ -304,7 +305,7 @@ pub fn dump_with<D: Disk>(
     keyring: Option<&dyn Keyring>,
     show: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
 ) -> Result<(), OpenError> {
-    let mut disk = Encrypted::new(disk);
+    let mut disk = Refusing::new(Encrypted::new(disk));
     let (mut opening, meta) = Opening::existing(&mut disk, dir_for_messages, keyring)?;
     let mut show = |dumped: Dumped<'_>| match show(dumped) {
         ControlFlow::Continue(()) => Ok(()),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::Opening;
-use crate::disk::{Disk, Op};
+use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 use crate::meta;
@@ -73,7 +73,7 @@ impl Opening<'_> {
         is_match: impl Fn(&str) -> bool,
     ) -> Result<(), OpenError> {
         // The node's first startup may have crashed before it created this subdirectory.
-        self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
+        self.make_dir(dir)?;
         for name in self.io.list(dir)?.into_iter().filter(|name| is_match(name)) {
             self.io.remove_if_exists(&format!("{dir}/{name}"))?;
         }

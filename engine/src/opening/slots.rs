@@ -9,7 +9,9 @@ use std::sync::Arc;
 use super::Opening;
 use super::slot_files::Files;
 use crate::buffer::AlignedBuf;
-use crate::disk::{FileId, Op, WriteBuf, WriteSync, is_full};
+use crate::disk::blocking::was_refused;
+use crate::disk::refusal::is_refusal;
+use crate::disk::{FileId, Op, WriteBuf, WriteSync};
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR, slot_path, slot_temporary_path, tombstone_path};
 use crate::mutant::{self, Mutant};
@@ -49,39 +51,43 @@ impl Opening<'_> {
     }
 
     /// Finishes the returns that a crash or a full disk has interrupted: truncates the tombstones,
-    /// and prepares a `META` whose format version allows them.
-    pub(super) fn clean_up_tombstones(&mut self, meta: &Meta) -> Result<(), OpenError> {
+    /// and prepares a `META` whose format version allows them. Returns the files whose truncation
+    /// was refused.
+    pub(super) fn clean_up_tombstones(&mut self, meta: &Meta) -> Result<Vec<FileId>, OpenError> {
+        let mut refused = Vec::new();
         for slot in &self.tombstones {
             let path = tombstone_path(*slot);
             let (file, bytes) = self.io.open(&path)?;
-            if bytes > 0
-                && let Err(source) = self.io.run_raw(Op::Allocate { file, bytes: 0 })
-                && !is_full(&source)
-            {
-                return Err(self.io.failed("truncate", &path, source));
+            let truncate = Op::Allocate { file, bytes: 0 };
+            if bytes > 0 && was_refused(self.io.run("truncate", &path, truncate))? {
+                refused.push(file);
+            } else {
+                self.io.run("close", &path, Op::Close { file })?;
             }
-            self.io.run("close", &path, Op::Close { file })?;
         }
         if !self.tombstones.is_empty() && !meta.may_have_tombstones() {
             let next = self.next_meta.take().unwrap_or_else(|| meta.clone());
             self.next_meta = Some(next.allowing_tombstones());
         }
-        Ok(())
+        Ok(refused)
     }
 
     /// Creates the first log file of a new directory synchronously, so that the first write does
     /// not wait for preallocation.
     pub(super) fn make_first_slot(&mut self, meta: &Meta) -> Result<FileId, OpenError> {
+        let bytes = meta.slot_bytes;
+        match self.create_first_slot(bytes) {
+            Err(OpenError::Io { source, .. }) if is_refusal(&source) => {
+                Err(OpenError::NoSpace { dir: self.dir.clone(), bytes, source })
+            }
+            created => created,
+        }
+    }
+
+    fn create_first_slot(&mut self, bytes: u64) -> Result<FileId, OpenError> {
         let path = slot_temporary_path(0);
         let file = self.io.create(&path)?;
-        let bytes = meta.slot_bytes;
-        self.fill_slot(file, bytes).map_err(|source| {
-            if is_full(&source) {
-                OpenError::NoSpace { dir: self.dir.clone(), bytes, source: Arc::new(source) }
-            } else {
-                self.io.failed("write", &path, source)
-            }
-        })?;
+        self.fill_slot(file, bytes).map_err(|source| self.io.failed("write", &path, source))?;
         self.io.run("sync", &path, Op::Sync { file })?;
         self.io.rename(&path, &slot_path(0))?;
         self.io.sync_dir(SLOT_DIR)?;

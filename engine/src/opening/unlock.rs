@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Opening;
 use crate::disk::Disk;
 use crate::disk::encrypted::Encrypted;
+use crate::disk::refusal::Refusing;
 use crate::error::OpenError;
 use crate::format::{
     CHECKPOINT_DIR, FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED, META_PATH, SLOT_DIR,
@@ -38,14 +39,14 @@ fn unlock(
 impl<'a> Opening<'a> {
     /// Starts to open the directory whose `META` is `loaded`.
     pub(super) fn unlock<D: Disk>(
-        disk: &'a mut Encrypted<D>,
+        disk: &'a mut Refusing<Encrypted<D>>,
         dir: &Path,
         loaded: Loaded,
         keyring: Option<&dyn Keyring>,
     ) -> Result<(Opening<'a>, Meta), OpenError> {
         let Loaded { meta, has_both_copies, damage } = loaded;
         let data_key = unlock(&meta, dir, keyring)?.map(|Unlocked { cipher, rewrapped }| {
-            disk.set_cipher(cipher);
+            disk.inner().set_cipher(cipher);
             rewrapped
         });
         let mut opening = Opening::new(disk, dir);
@@ -59,7 +60,7 @@ impl<'a> Opening<'a> {
 
     /// Starts to inspect a directory, which must have a `META`.
     pub(super) fn existing<D: Disk>(
-        disk: &'a mut Encrypted<D>,
+        disk: &'a mut Refusing<Encrypted<D>>,
         dir: &Path,
         keyring: Option<&dyn Keyring>,
     ) -> Result<(Opening<'a>, Meta), OpenError> {

@@ -9,7 +9,8 @@
 use std::io;
 
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, SHRINK_BYTES, is_full};
+use crate::disk::refusal::{Refusing, is_refusal};
+use crate::disk::{Class, Disk, Done, FileId, Op, SHRINK_BYTES};
 use crate::error::Fault;
 use crate::format::{SLOT_DIR, slot_path, tombstone_path};
 
@@ -53,12 +54,15 @@ impl Returning {
     pub(super) fn complete(
         &mut self,
         result: io::Result<Done>,
-        disk: &mut dyn Disk,
+        disk: &mut Refusing<impl Disk>,
     ) -> Result<Progress, Fault> {
         match (self.step, result) {
-            (Step::Renaming, Err(error)) if is_full(&error) => return Ok(Progress::Refused),
-            // Some file systems need free space to truncate a file. The next start truncates it.
-            (Step::Shrinking | Step::Closing, Err(error)) if is_full(&error) => {}
+            (Step::Renaming, Err(error)) if is_refusal(&error) => return Ok(Progress::Refused),
+            // Some file systems need free space to truncate a file.
+            (_, Err(error)) if is_refusal(&error) => {
+                disk.empty_later(self.file);
+                return Ok(Progress::Returned);
+            }
             (_, Err(source)) => {
                 return Err(Fault { what: format!("return {}", slot_path(self.slot)), source });
             }

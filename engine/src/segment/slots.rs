@@ -43,7 +43,8 @@ use std::sync::Arc;
 
 use crate::disk::health::FREE_BYTES_MIN;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US, is_full};
+use crate::disk::refusal::{Refusing, is_refusal};
+use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, RETRY_US};
 use crate::error::Fault;
 use crate::format::{SLOT_DIR, slot_path, slot_temporary_path, tombstone_path};
 use crate::mutant::{self, Mutant};
@@ -521,7 +522,7 @@ impl SlotTable {
         &mut self,
         now_us: u64,
         result: io::Result<Done>,
-        disk: &mut dyn Disk,
+        disk: &mut Refusing<impl Disk>,
     ) -> Result<bool, Fault> {
         let mut returning = self.returning.take().expect("a slot is being returned");
         let progress = returning.complete(result, disk)?;
@@ -600,8 +601,8 @@ impl SlotTable {
                 self.proceed(preallocation, &Done::Nothing, is_disk_slow, disk);
             }
             // The next start or the next return of this slot replaces the tombstone.
-            Err(error) if preallocation.step == Step::RemovingTombstone && is_full(&error) => {}
-            Err(error) if preallocation.may_be_full() && is_full(&error) => {
+            Err(error) if preallocation.step == Step::RemovingTombstone && is_refusal(&error) => {}
+            Err(error) if is_refusal(&error) => {
                 self.retry_at_us = Some(now_us.saturating_add(RETRY_US));
                 preallocation.step = match preallocation.file {
                     Some(_) => Step::Closing,
@@ -712,12 +713,6 @@ impl Slot {
 impl Preallocation {
     fn open_file(&self) -> FileId {
         self.file.expect("the first step opened the file")
-    }
-
-    /// Returns whether a full disk is recoverable in this step. A sync that reports a full disk is
-    /// fatal, like any failed sync.
-    fn may_be_full(&self) -> bool {
-        matches!(self.step, Step::Creating | Step::Allocating | Step::Zeroing { .. })
     }
 
     fn verb(&self) -> &'static str {

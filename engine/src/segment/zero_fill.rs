@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use crate::buffer::AlignedBuf;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, FileId, Op, WriteBuf, WriteSync, is_full};
+use crate::disk::refusal::is_refusal;
+use crate::disk::{Class, Disk, Done, FileId, Op, WriteBuf, WriteSync};
 use crate::error::Fault;
 use crate::format::slot_path;
 use crate::options::Options;
@@ -140,7 +141,7 @@ impl ZeroFill {
                 let bytes = self.count_write();
                 self.blank.entry(slot).and_modify(|offset| *offset += bytes);
             }
-            (Step::Writing, Err(error)) if is_full(&error) => self.remove(slot),
+            (_, Err(error)) if is_refusal(&error) => self.remove(slot),
             (Step::Writing, Err(source)) => return Err(fault("write", source)),
             (Step::Syncing, Ok(_)) => {}
             (Step::Syncing, Err(source)) => return Err(fault("sync", source)),

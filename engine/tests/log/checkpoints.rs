@@ -232,7 +232,7 @@ fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
     world.checkpoint(at, LOCAL, 900_000).unwrap();
 }
 
-/// A failed sync may drop the dirty pages, so it halts the engine even if the cause is a full disk.
+/// A failed sync may drop the dirty pages, so its file is never used, whatever the cause.
 #[test]
 fn error_at_any_step_never_makes_checkpoint_durable() {
     // Each step: the operation, how many of its kind precede it, and whether the engine halts on a
@@ -244,11 +244,11 @@ fn error_at_any_step_never_makes_checkpoint_durable() {
         (OpKind::Write, 1, [false, true]),
         (OpKind::Write, 2, [false, true]),
         (OpKind::Allocate, 1, [false, true]),
-        (OpKind::Sync, 0, [true, true]),
+        (OpKind::Sync, 0, [false, true]),
         (OpKind::Read, 0, [false, false]),
         (OpKind::Read, 1, [false, false]),
         (OpKind::Read, 2, [false, false]),
-        (OpKind::Rename, 0, [true, true]),
+        (OpKind::Rename, 0, [false, true]),
         (OpKind::SyncDir, 0, [true, true]),
     ];
     for origin in [LOCAL, CheckpointOrigin::Installed, CheckpointOrigin::Part] {

@@ -23,6 +23,7 @@ mod monitor;
 mod mutants;
 mod reads;
 mod rebuild;
+mod refusals;
 mod rejections;
 mod released;
 mod restarts;

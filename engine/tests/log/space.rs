@@ -535,12 +535,9 @@ fn full_disk_at_any_checkpoint_step_fails_only_that_checkpoint() {
 }
 
 #[test]
-fn full_disk_error_from_sync_or_rename_is_fatal() {
-    for kind in [OpKind::Sync, OpKind::Rename, OpKind::SyncDir] {
-        let mut world = World::new(71, options(), SimFaults::none());
-        world.try_open().unwrap();
-        world.disk.fail_next(kind, ErrorKind::StorageFull);
-        let is_halted = (0..500).any(|_| world.turn().is_err());
-        assert!(is_halted, "{kind:?}");
-    }
+fn full_disk_error_from_a_directory_sync_is_fatal() {
+    let mut world = World::new(71, options(), SimFaults::none());
+    world.try_open().unwrap();
+    world.disk.fail_next(OpKind::SyncDir, ErrorKind::StorageFull);
+    assert!((0..500).any(|_| world.turn().is_err()));
 }

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use super::faults::Fault;
 use super::file::File;
+use super::refusals::{Refusals, Refused, may_be_refused};
 use super::volume::{Effect, Inode};
 use super::{
     BTreeMap, BTreeSet, Completion, Covered, Crash, Fate, Op, OpKind, OpNumber, PAGE_BYTES, Random,
     SimCounters, SimFaults, Tag, Unsynced, VecDeque, Volume, image,
 };
 use crate::buffer::AlignedBuf;
-use crate::disk::{Done, FileId, OpenMode, WriteBuf, WriteSync, data_dir, path};
+use crate::disk::{
+    Done, FILE_METADATA_BYTES, FileId, OpenMode, WriteBuf, WriteSync, data_dir, path,
+};
 use crate::mutant::{self, Mutant};
 
 pub(super) struct Core {
@@ -34,6 +37,7 @@ pub(super) struct Core {
     opened: u32,
     ops: OpNumber,
     injected: Vec<Injected>,
+    pub(super) refusals: Refusals,
     /// Pages that fail every read.
     unreadable_pages: BTreeSet<(Inode, u64)>,
     stalled_until_us: u64,
@@ -83,6 +87,7 @@ impl Core {
             opened: 0,
             ops: 0,
             injected: Vec::new(),
+            refusals: Refusals::default(),
             unreadable_pages: BTreeSet::new(),
             stalled_until_us: 0,
         }
@@ -93,7 +98,7 @@ impl Core {
         self.ops += 1;
         self.counters.count(&op);
         let kind = OpKind::of(&op);
-        let fault = self.fault_of(kind);
+        let fault = self.fault_of(kind).or_else(|| self.refusal_of(&op).map(Fault::Error));
         let due_us = self.now_us.max(self.stalled_until_us) + self.latency_us(kind);
         let action = self.begin(number, op, fault).unwrap_or_else(Action::Rejected);
         self.unpolled.insert(number);
@@ -126,6 +131,26 @@ impl Core {
             self.counters.count_fault(kind, fault);
         }
         fault
+    }
+
+    /// Returns the error with which the file system refuses `op` for lack of space, if it does.
+    fn refusal_of(&mut self, op: &Op) -> Option<io::ErrorKind> {
+        let capacity = self.faults.capacity_bytes.filter(|_| self.faults.refusal_ppm > 0);
+        if capacity.is_none() && self.refusals.planned.is_none() || !may_be_refused(op) {
+            return None;
+        }
+        let is_preallocated = if let Op::Write { file, .. } | Op::Sync { file } = op {
+            self.inode(*file).is_ok_and(|inode| self.volume.is_log_file(inode))
+        } else {
+            matches!(op, Op::SyncDir { .. })
+        };
+        let is_drawn = !is_preallocated
+            && capacity.is_some_and(|it| self.volume.used_bytes() + FILE_METADATA_BYTES > it)
+            && self.random.chance(self.faults.refusal_ppm);
+        let planned = self.refusals.next(Refused { kind: OpKind::of(op), is_preallocated });
+        let error = planned.or(is_drawn.then_some(io::ErrorKind::StorageFull))?;
+        self.counters.full_errors += 1;
+        Some(error)
     }
 
     fn begin(&mut self, number: OpNumber, op: Op, fault: Option<Fault>) -> io::Result<Action> {
@@ -331,7 +356,9 @@ impl Core {
             (Action::Sync { inode, covered }, _) => {
                 self.volume.file_mut(inode).sync_failed(&covered, &mut self.random);
             }
-            // Apart from writes and file syncs, a failed operation has no effect.
+            // A close releases its descriptor even if it fails.
+            (Action::Close { file }, _) => drop(self.open.remove(&file)),
+            // Any other failed operation has no effect.
             _ => {}
         }
         Err(io::Error::new(kind, "injected by the simulated disk"))

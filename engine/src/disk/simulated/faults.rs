@@ -43,6 +43,9 @@ pub struct SimFaults {
     /// Limit on the total size of all files. Operations that would exceed it fail with
     /// `StorageFull`.
     pub capacity_bytes: Option<u64>,
+    /// Rate of operations that fail with `StorageFull` although they fit, while less than 512 KiB
+    /// of the capacity is free. Directory syncs, and writes and syncs of log files, are exempt.
+    pub refusal_ppm: u32,
     /// Rate of unsynced pages that a crash tears. The others are kept or dropped whole, with equal
     /// probability.
     pub torn_ppm: u32,
@@ -76,6 +79,7 @@ impl SimFaults {
             sync_error_ppm: 0,
             other_error_ppm: 0,
             capacity_bytes: None,
+            refusal_ppm: 0,
             torn_ppm: 500_000,
             late_us: 0,
             crash_keeps_all_ppm: 100_000,

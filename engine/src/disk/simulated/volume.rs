@@ -132,6 +132,12 @@ impl Volume {
         self.names.values().filter_map(Node::inode).collect()
     }
 
+    /// Whether `inode` has the final name of a log file.
+    pub(super) fn is_log_file(&self, inode: Inode) -> bool {
+        let is_log = |path: &str| path.rsplit_once('.').is_some_and(|(_, kind)| kind == "seg");
+        self.names.iter().any(|(path, node)| *node == Node::File(inode) && is_log(path))
+    }
+
     pub(super) fn used_bytes(&self) -> u64 {
         let linked: BTreeSet<Inode> = self.names.values().filter_map(Node::inode).collect();
         linked.iter().map(|inode| self.file(*inode).current.bytes()).sum()
