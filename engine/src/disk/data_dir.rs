@@ -234,6 +234,17 @@ impl DataDir {
             && self.directory(CHECKPOINT_DIR).is_some_and(lend)
     }
 
+    /// Like [`DataDir::makes_room_to_create`], for a rename. If a full disk refuses the rename for
+    /// good, both files stay as they are, and are checked again.
+    pub(super) fn makes_room_to_rename(&self, from: &str, to: &str, errno: Errno) -> bool {
+        let has_room = self.makes_room_to_create(to, errno);
+        if !has_room && matches!(errno, Errno::NOSPC | Errno::DQUOT) {
+            self.expected.cancel_change(from);
+            self.expected.cancel_change(to);
+        }
+        has_room
+    }
+
     /// Like [`DataDir::makes_room_to_create`], for adding `bytes` to the file `fd`.
     pub(super) fn makes_room_to_extend(&self, fd: &OwnedFd, bytes: u64, errno: Errno) -> bool {
         let is_checkpoint = |stat| {

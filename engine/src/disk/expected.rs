@@ -54,6 +54,13 @@ impl ExpectedFiles {
         }
     }
 
+    /// Records that the file system has refused to change `path`.
+    pub(super) fn cancel_change(&self, path: &str) {
+        if let Some(expected) = self.0.lock().get_mut(path) {
+            expected.is_changing = false;
+        }
+    }
+
     pub(super) fn renamed(&self, from: &str, to: &str) {
         let mut files = self.0.lock();
         let inode = files.remove(from).and_then(|expected| expected.inode);

@@ -156,9 +156,37 @@ pub fn durability_warning(dir: &Path) -> Option<String> {
     of(dir).or_else(|| [SLOT_DIR, CHECKPOINT_DIR].into_iter().find_map(of_part))
 }
 
-/// Whether the file system of `dir` has free space but no free inode.
+/// The size and the free space of the storage of a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Capacity {
+    /// The size of the smallest file system.
+    pub total_bytes: u64,
+    /// The least that this user can still allocate on any of the file systems.
+    pub free_bytes: u64,
+}
+
+/// Measures the file systems of `dir` and of its subdirectories for log files and checkpoints,
+/// which may be mount points. The result does not reflect quotas. Blocks.
+pub fn capacity(dir: &Path) -> io::Result<Capacity> {
+    let mut least = Capacity { total_bytes: u64::MAX, free_bytes: u64::MAX };
+    for part in existing_parts(dir) {
+        let stat = rustix::fs::statvfs(part)?;
+        least.total_bytes = least.total_bytes.min(stat.f_blocks.saturating_mul(stat.f_frsize));
+        least.free_bytes = least.free_bytes.min(stat.f_bavail.saturating_mul(stat.f_frsize));
+    }
+    Ok(least)
+}
+
+/// Whether the file system of `dir`, or of one of its subdirectories, has free space but no free
+/// inode.
 pub fn lacks_inodes(dir: &Path) -> bool {
-    File::open(dir).is_ok_and(file_system::lacks_inodes)
+    existing_parts(dir).any(|part| File::open(part).is_ok_and(file_system::lacks_inodes))
+}
+
+/// Yields `dir`, and those of its subdirectories for log files and checkpoints that exist.
+fn existing_parts(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let subdirectories = [SLOT_DIR, CHECKPOINT_DIR].map(|name| dir.join(name));
+    [dir.to_owned()].into_iter().chain(subdirectories.into_iter().filter(|it| it.is_dir()))
 }
 
 /// Returns the mount that contains `dir`, if it can be determined.

@@ -432,7 +432,11 @@ impl Shared {
     fn rename(&self, from: &str, to: &str) -> io::Result<Done> {
         path::check_file(from)?;
         path::check_file(to)?;
-        retry(|| fs::renameat(&self.dir.root, from, &self.dir.root, to))?;
+        while let Err(errno) = retry(|| fs::renameat(&self.dir.root, from, &self.dir.root, to)) {
+            if !self.dir.makes_room_to_rename(from, to, errno) {
+                return Err(errno.into());
+            }
+        }
         self.dir.expected.renamed(from, to);
         Ok(Done::Nothing)
     }

@@ -12,6 +12,8 @@
 //! - Every result is checked against its request (pitfall P7). A caller submits a sync only after
 //!   it has seen the completions that the sync must cover, and this module submits one only after
 //!   the corresponding write has completed (pitfall P6).
+//! - A step that blocks and has no opcode runs on a worker thread. Its operation stays in the
+//!   `Table` meanwhile, and has no request in the ring.
 //! - The ring belongs to the first thread that polls or waits. An idle disk may move to another
 //!   thread, where its next use creates a new ring. A disk with operations in flight must not move,
 //!   because they are tied to the submitting thread. If it does, they and all later operations
@@ -45,10 +47,12 @@ use super::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake};
 mod files;
 mod in_flight;
 mod setup;
+mod worker;
 
 use files::Files;
-use in_flight::{InFlightOp, Next, RingContext};
+use in_flight::{InFlightOp, Next, Resume, RingContext};
 use setup::{NewRing, SetupFlags};
+use worker::Worker;
 
 const SUBMISSION_ENTRIES: u32 = 256;
 
@@ -78,7 +82,7 @@ const _: () = assert!(LIMITS.total() < SUBMISSION_ENTRIES as usize);
 /// first limit is for file I/O, and the second for everything else.
 const KERNEL_WORKERS: [u32; 2] = [16, 2];
 
-/// The io_uring `user_data` of the poll request on the waker's eventfd.
+/// The io_uring `user_data` of the poll request on the eventfd of the waker and the worker.
 const WAKE: u64 = u64::MAX;
 
 /// The maximum number of `io_uring_enter` calls per poll. Several calls let a multi-step operation
@@ -109,6 +113,7 @@ pub struct UringDisk {
     ready: Vec<Completion>,
     reaped: Vec<RawCompletion>,
     waker: Arc<Waker>,
+    worker: Worker,
     notification: Notification,
     is_wake_armed: bool,
     broken: Option<(io::ErrorKind, String)>,
@@ -192,18 +197,20 @@ impl UringDisk {
     fn with_ring(new_ring: NewRing, dir: DataDir) -> io::Result<UringDisk> {
         let mut files = Files::new(crate::disk::lock::held(&dir.root)?);
         files.register_with(&new_ring.ring.submitter()).map_err(|error| setup::explain(&error))?;
+        let (dir, signal) = (Arc::new(dir), Signal::new()?);
         Ok(UringDisk {
+            worker: Worker::new(Arc::clone(&dir), signal.clone()),
             ring: new_ring.ring,
             setup_flags: new_ring.setup_flags,
             can_truncate: new_ring.can_truncate,
             owner: None,
-            dir: Arc::new(dir),
+            dir,
             files,
             schedule: Schedule::new(LIMITS),
             table: Table::new(LIMITS.total()),
             ready: Vec::new(),
             reaped: Vec::new(),
-            waker: Arc::new(Waker { wake_flag: WakeFlag::default(), signal: Signal::new()? }),
+            waker: Arc::new(Waker { wake_flag: WakeFlag::default(), signal }),
             notification: Notification::None,
             is_wake_armed: false,
             broken: None,
@@ -428,7 +435,17 @@ impl UringDisk {
             self.is_wake_armed = false;
         }
         if raw.result < 0 {
-            self.fail_all(&Errno::from_raw_os_error(-raw.result).into());
+            return self.fail_all(&Errno::from_raw_os_error(-raw.result).into());
+        }
+        while let Some((index, resume)) = self.worker.take_result() {
+            self.resume(index, resume);
+        }
+    }
+
+    fn resume(&mut self, index: usize, resume: Resume) {
+        match resume {
+            Resume::Repeat => self.push_step(index),
+            Resume::Completed(result) => self.complete(index, result),
         }
     }
 
@@ -438,6 +455,11 @@ impl UringDisk {
         let context = RingContext { dir: &self.dir, can_truncate: self.can_truncate };
         match self.table.in_flight(index).advance(result, opened, &context) {
             Next::Submit => self.push_step(index),
+            Next::Block(job) => {
+                if let Some(resume) = self.worker.submit(index, job) {
+                    self.resume(index, resume);
+                }
+            }
             Next::Opened { fd, direct } => {
                 let opened = self.add_file(fd, direct);
                 self.complete(index, opened);
@@ -570,6 +592,9 @@ impl Disk for UringDisk {
 impl Drop for UringDisk {
     /// Waits for in-flight operations, and leaks those that cannot be waited for.
     fn drop(&mut self) {
+        for index in self.worker.stop() {
+            drop(self.table.remove(index));
+        }
         if self.owner == Some(thread::current().id()) {
             self.drain();
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::disk::monitor::{Monitor, Notice};
-use engine::disk::open::{AnyDisk, Backend, open_disk};
+use engine::disk::open::{AnyDisk, Backend, capacity, open_disk};
 use engine::{Append, Engine, Entry, Event, HardState, Identity, Options, open};
 use kit::wait::Deadline;
 use tempfile::TempDir;
@@ -142,4 +142,18 @@ fn failing_check_or_brief_absence_does_not_stop_the_engine() {
     fs::remove_file(&data).unwrap();
     fs::rename(moved, data).unwrap();
     assert!(fixture.check().is_empty() && !fixture.engine.health().is_missing_files);
+}
+
+/// Regression: a node whose `seg` was a full mount reported the free space of the data directory.
+#[test]
+fn capacity_is_that_of_the_smallest_mount() {
+    let Some(small) = kit::small_disk::SmallDisk::mount(16 << 20) else { return };
+    for name in ["seg", "ckpt"] {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(capacity(dir.path()).unwrap().free_bytes > 16 << 20);
+        // `statvfs` treats the link like a mount point.
+        symlink(small.path(), dir.path().join(name)).unwrap();
+        let least = capacity(dir.path()).unwrap();
+        assert!(least.free_bytes < least.total_bytes && least.total_bytes <= 16 << 20, "{least:?}");
+    }
 }

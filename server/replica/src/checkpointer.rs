@@ -15,6 +15,9 @@
 //! | 1 | The engine returns its free log files |
 //! | 2 | The checkpoint omits the changes that no run holds, as any large one on a low disk does |
 //! | 3 | The older checkpoint is deleted, with the log that only it needs |
+//!
+//! A node that restarts from a checkpoint without those changes fetches its window from a peer. The
+//! only member of a cluster has none, so its last checkpoint before a shutdown includes them.
 
 use engine::disk::Disk;
 use engine::{CheckpointInfo, CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
@@ -206,6 +209,16 @@ impl Checkpointer {
         self.is_last_requested = true;
     }
 
+    /// Whether the final checkpoint is needed whatever the log's size, because a restart would
+    /// otherwise lose the window. Like any checkpoint, it needs a new entry.
+    pub(crate) fn must_save_window(&self) -> bool {
+        self.is_last_of_cluster() && (self.lacks_history || self.omits_history)
+    }
+
+    fn is_last_of_cluster(&self) -> bool {
+        self.is_last_requested && self.rotation.is_alone()
+    }
+
     /// Sets this node's rank among the members, after the membership has changed.
     pub(crate) fn set_members(&mut self, node: NodeId, membership: &Membership) {
         self.rotation.set_members(node, membership);
@@ -277,7 +290,8 @@ impl Checkpointer {
             return false;
         }
         let is_long = engine.log_bytes_since_checkpoint() >= self.due_bytes(engine);
-        (self.is_requested || self.is_awaited || self.needs_space || is_long) && self.is_idle()
+        let is_requested = self.is_requested || self.is_awaited || self.must_save_window();
+        (is_requested || self.needs_space || is_long) && self.is_idle()
     }
 
     /// Starts a checkpoint by opening a frozen view of the state. `meta` is the state's log
@@ -297,7 +311,8 @@ impl Checkpointer {
             // When disk space is low, new data takes priority over the history in checkpoints, as
             // it does over runs.
             let is_low = cx.engine.space_level() != SpaceLevel::Plenty;
-            self.omits_history = self.space_failures >= 2 || is_large && is_low;
+            self.omits_history =
+                self.space_failures >= 2 || is_large && is_low && !self.is_last_of_cluster();
             let kept = cx.engine.checkpoints();
             self.history_shares.retain(|(index, _)| kept.iter().any(|it| it.at.index == *index));
             if is_large && !self.omits_history {
@@ -393,10 +408,12 @@ impl Checkpointer {
     pub(crate) fn done(&mut self) {
         self.phase = Phase::Idle;
         if self.omits_history && !self.lacks_history {
-            tracing::warn!(
-                "the disk is full, so checkpoints omit recent history; after a restart, this node \
-                 must fetch that history from its peers"
-            );
+            let effect = if self.rotation.is_alone() {
+                "a crash loses that history, and so does a shutdown that finds no space for it"
+            } else {
+                "after a restart, this node must fetch that history from its peers"
+            };
+            tracing::warn!("disk space is low, so checkpoints omit recent history; {effect}");
         }
         (self.lacks_history, self.space_failures) = (self.omits_history, 0);
     }
@@ -461,7 +478,8 @@ impl Checkpointer {
         cx: &Context<'_, impl Disk, impl Outbox>,
         conditions: Conditions,
     ) -> bool {
-        let is_next = self.is_last_requested && self.is_wanted(cx, conditions);
+        let is_next = self.is_last_requested && self.is_wanted(cx, conditions)
+            || self.must_save_window() && !conditions.is_blocked;
         (is_next || !matches!(self.phase, Phase::Idle)) && !cx.engine.is_stuck()
     }
 

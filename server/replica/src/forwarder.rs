@@ -19,7 +19,7 @@ use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
     Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
-    Outcome, RENEWAL_LEVEL, TreeOutcome, strip_credential,
+    Outcome, RELEASE_0_2_LEVEL, RENEWAL_LEVEL, TreeOutcome, strip_credential,
 };
 
 use crate::answers::{forward_outcome_unknown, shutting_down};
@@ -285,6 +285,8 @@ impl Forwarder {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         proposal: Proposal,
     ) {
+        let knows_senders = || cx.peers.leader_supporting(cx.raft, RELEASE_0_2_LEVEL).is_some();
+        let sender = proposal.sender().filter(|_| knows_senders());
         let Proposal { reply_to, mut command, room, wait, level, .. } = proposal;
         // Remove the credential from the command unless the leader supports credentials. A leader
         // of an older release would reject such a command as malformed.
@@ -294,7 +296,7 @@ impl Forwarder {
             command = stripped.into();
         }
         let wait_ms = wait.map_or(0, |wait| wait.wait_ms.unwrap_or(u64::MAX));
-        self.send(cx, reply_to, level, Forward::Command { room, wait_ms, command });
+        self.send(cx, reply_to, level, Forward::Command { room, sender, wait_ms, command });
     }
 
     /// Forwards a session keep-alive to the leader.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
 use crate::membership::{ClusterView, JoinRequest, KnownNodes, MemberTable};
-use crate::peer_message::{LeaseTimer, LeaseTimerRequest, PeerMessage, SpaceNeed};
+use crate::peer_message::{LeaseTimer, LeaseTimerRequest, PeerMessage, Sender, SpaceNeed};
 use crate::report::ReportTo;
 
 /// Identifies a client connection within one run of this node.
@@ -234,7 +234,8 @@ pub struct Proposal {
     pub wait: Option<AcquireWait>,
     /// The minimum feature level (cluster-wide format version) that the command needs.
     pub level: u16,
-    /// The client whose share of the queue the command uses; 0 for the node's own commands.
+    /// The client whose share of the queue and of the headroom the command uses; 0 for the node's
+    /// own commands.
     pub party: u64,
 }
 
@@ -242,6 +243,12 @@ impl Proposal {
     /// What a waiting command costs in addition to its bytes: memory, and work that does not depend
     /// on its size.
     pub const OVERHEAD_BYTES: usize = 256;
+
+    /// Returns the client to which a full leader charges the command, if there is one.
+    pub(crate) fn sender(&self) -> Option<Sender> {
+        let sender = Sender { party: self.party, connection: self.reply_to.client.0 };
+        (self.party != 0 && self.room == SpaceNeed::Needs).then_some(sender)
+    }
 }
 
 /// How long a lock acquire may stay in the lock's queue.

@@ -20,7 +20,7 @@ mod tests;
 
 pub(crate) use self::codec::decode_snapshot_meta;
 pub use self::codec::encode_snapshot_meta;
-pub use self::forward::{Forward, ForwardReply, LeaseTimer, LeaseTimerRequest, SpaceNeed};
+pub use self::forward::{Forward, ForwardReply, LeaseTimer, LeaseTimerRequest, Sender, SpaceNeed};
 pub(crate) use self::framing::decode_with_probes;
 #[cfg(feature = "simulated")]
 pub(crate) use self::framing::encode_frame;

@@ -33,12 +33,14 @@ use state::{
 
 pub(crate) use self::capacity::CapacityGuard;
 use self::ledger::{Fit, Ledger, UNPROPOSED, Usage, fits};
+pub(crate) use self::shares::Claimant;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::timing::RETRY_AFTER_MS;
 
 mod capacity;
 mod ledger;
+mod shares;
 
 /// How long the leader keeps recording the keys of all commands after a write has needed them.
 const TRACKING_US: u64 = 10_000_000;

@@ -407,7 +407,10 @@ mod tests {
         let mut scheduler = Scheduler::new(1 << 20, usize::MAX);
         let requester = Requester { peer: NodeId(2), link: raft::Link(1), id: 1 };
         let (room, command) = (SpaceNeed::Needs, vec![7; 2 << 20].into());
-        scheduler.push_forwarded(requester, Forward::Command { room, wait_ms: 0, command });
+        scheduler.push_forwarded(
+            requester,
+            Forward::Command { room, sender: None, wait_ms: 0, command },
+        );
         scheduler.push_local(put(1, 0, 0, 1)).unwrap();
     }
 

@@ -25,7 +25,7 @@
 //! entries.
 
 use bytes::BytesMut;
-use engine::disk::{Disk, Health};
+use engine::disk::Disk;
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{Lane, LogIndex, Micros, NodeId, Raft};
@@ -37,8 +37,11 @@ use crate::context::Context;
 use crate::handover::Handover;
 use crate::input::Outbox;
 use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
-use crate::shortage::disk_condition;
-use crate::timing::{CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, PROPOSAL_RETRY_US, RETRY_AFTER_MS};
+use crate::shortage::{disk_condition, resource_name};
+use crate::timing::{
+    CHECK_INTERVAL_US, FULL_HANDOVER_AFTER_US, PROPOSAL_RETRY_US, RETRY_AFTER_MS,
+    WARNING_INTERVAL_US,
+};
 
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
@@ -79,6 +82,10 @@ pub(crate) struct DiskMonitor {
     /// The disk's progress counter at the last tick.
     progress: u64,
     handover: Handover,
+    /// Whether the log says that the disk is full, and not yet that it has space again.
+    is_reported_full: bool,
+    /// When the log may next say that this node is reclaiming space.
+    report_reclaiming_at: Micros,
 }
 
 impl DiskMonitor {
@@ -106,6 +113,7 @@ impl DiskMonitor {
         let compacts = cx.raft.is_leader_ready() && !has_successor(cx.raft);
         let relief = if is_short { relief_bytes(cx, compacts) + oversize_bytes } else { 0 };
         cx.engine.expect_relief(relief);
+        self.report(cx, oversize_bytes);
         let is_moved = applied.0 > newest_checkpoint(cx.engine);
         let is_urgent = self.would_free || cx.engine.space_level() == SpaceLevel::Full;
         checkpointer.set_needs_space(is_moved && is_urgent);
@@ -140,6 +148,36 @@ impl DiskMonitor {
             let is_missing = cx.engine.health().is_missing_files;
             let cause = if is_missing { "files are missing" } else { "the disk is full" };
             tracing::warn!(to = %successor, "{cause}: transferring leadership");
+        }
+    }
+
+    /// Logs that the disk is full, or has space again. A node that can free space only slows the
+    /// writes, which may recur every second.
+    fn report(&mut self, cx: &Context<'_, impl Disk, impl Outbox>, oversize_bytes: u64) {
+        if cx.engine.space_level() == SpaceLevel::Plenty {
+            if std::mem::take(&mut self.is_reported_full) {
+                tracing::info!("disk space is available again");
+            }
+            return;
+        }
+        if self.is_reported_full {
+            return;
+        }
+        self.is_reported_full = is_exhausted(cx, oversize_bytes);
+        let Description { cause, remedy, .. } = disk_condition(cx.engine.health()).describe();
+        if self.is_reported_full {
+            let effect = if cx.raft.is_leader_ready() && !has_successor(cx.raft) {
+                "new data is rejected until space is freed"
+            } else {
+                "this node has no room for new data, and writes fail unless a majority has room"
+            };
+            tracing::warn!("{cause}: {effect}; {remedy}");
+        } else if cx.now >= self.report_reclaiming_at {
+            self.report_reclaiming_at = cx.now.plus(WARNING_INTERVAL_US);
+            let resource = resource_name(cx.engine.health());
+            tracing::warn!(
+                "this node is low on {resource}: writes may wait while it reclaims some"
+            );
         }
     }
 
@@ -248,16 +286,14 @@ pub(crate) fn space_rejection(
     None
 }
 
-/// Logs that this node's disk has become low on space, has become full, or has enough space again.
-pub(crate) fn log_space_level(room: SpaceLevel, health: Health) {
-    let Description { cause, remedy, .. } = disk_condition(health).describe();
-    match room {
-        SpaceLevel::Low => {
-            tracing::warn!("{cause}: new data is rejected until space is freed; {remedy}");
-        }
-        SpaceLevel::Full => tracing::warn!("{cause}: all writes are waiting for a checkpoint"),
-        SpaceLevel::Plenty => tracing::info!("disk space is available again"),
-    }
+/// Whether this node lacks the disk space for new data, and cannot free any.
+fn is_exhausted(cx: &Context<'_, impl Disk, impl Outbox>, oversize_bytes: u64) -> bool {
+    !cx.engine.has_space_to_grow() && !can_free(cx, oversize_bytes)
+}
+
+/// Whether this node can free a log file, if the leader compacts the window.
+fn can_free(cx: &Context<'_, impl Disk, impl Outbox>, oversize_bytes: u64) -> bool {
+    relief_bytes(cx, true) + oversize_bytes >= cx.engine.meta().slot_bytes
 }
 
 /// Returns a lower bound on how many bytes of log files this node can free without deleting current
@@ -307,8 +343,12 @@ pub(crate) fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
         let (mut command, nothing) =
             (BytesMut::new(), Command::Compact { revision: 1, by_leader: true });
         encode_command(Origin::NONE, &nothing, &mut command);
-        let relay =
-            Forward::Command { room: SpaceNeed::Frees, wait_ms: 0, command: command.freeze() };
+        let relay = Forward::Command {
+            room: SpaceNeed::Frees,
+            sender: None,
+            wait_ms: 0,
+            command: command.freeze(),
+        };
         cx.out.send(leader, link, Lane::Urgent, PeerMessage::Relay { id: 0, relay });
     } else {
         cx.raft.propose_noop().ok();
@@ -324,7 +364,6 @@ fn credit_bytes(
     let engine = &*cx.engine;
     // The leader of an earlier release would mistake `CREDIT_WAIT_BYTES` for a sign of free space.
     let can_wait = || cx.state.read().level() >= CAPACITY_LEVEL;
-    let can_free = || relief_bytes(cx, true) + oversize_bytes >= engine.meta().slot_bytes;
     match engine.space_level() {
         _ if engine.health().is_missing_files => 0,
         SpaceLevel::Plenty | SpaceLevel::Low
@@ -336,7 +375,7 @@ fn credit_bytes(
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
         }
-        SpaceLevel::Low if can_wait() && can_free() => CREDIT_WAIT_BYTES,
+        SpaceLevel::Low if can_wait() && can_free(cx, oversize_bytes) => CREDIT_WAIT_BYTES,
         SpaceLevel::Low => CREDIT_LOW_BYTES,
         SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,
         SpaceLevel::Full => 0,

@@ -68,6 +68,8 @@ pub(crate) const CUT_OFF_AFTER_US: u64 = 3_000_000;
 pub(crate) const POLL_INTERVAL_US: u64 = 100_000;
 /// The interval of all other periodic checks.
 pub(crate) const CHECK_INTERVAL_US: u64 = 1_000_000;
+/// The shortest time between two warnings about a condition that may recur every second.
+pub(crate) const WARNING_INTERVAL_US: u64 = 60_000_000;
 /// The interval between two proposals of the same internal command, which must be idempotent.
 pub(crate) const PROPOSAL_RETRY_US: u64 = 1_000_000;
 /// The pause before the next peer is asked for data that one peer could not supply.

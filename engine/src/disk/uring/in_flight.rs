@@ -102,9 +102,21 @@ enum AllocateStep {
 pub(super) enum Next {
     /// Submit the next io_uring request of the operation.
     Submit,
+    /// The next step blocks, so the worker thread must run it.
+    Block(Job),
     /// A file was opened and needs a `FileId`.
     Opened { fd: OwnedFd, direct: bool },
     /// The operation is complete.
+    Completed(io::Result<Done>),
+}
+
+/// A step that blocks.
+pub(super) type Job = Box<dyn FnOnce(&DataDir) -> Resume + Send>;
+
+/// How an operation continues after a [`Job`].
+pub(super) enum Resume {
+    /// Submit the operation's current io_uring request again.
+    Repeat,
     Completed(io::Result<Done>),
 }
 
@@ -230,8 +242,10 @@ impl InFlightOp {
             self.retries += 1;
             return Next::Submit;
         }
-        if result.is_err_and(|errno| self.work.makes_room(errno, context.dir)) {
-            return Next::Submit;
+        if let Err(errno @ (Errno::NOSPC | Errno::DQUOT)) = result
+            && let Some(job) = self.work.make_room(errno)
+        {
+            return Next::Block(job);
         }
         match &mut self.work {
             Work::Open { path, mode, step } => {
@@ -242,11 +256,6 @@ impl InFlightOp {
             }
             Work::Write { file, buf, sync, written, .. } => {
                 let (bytes, is_durable) = (buf.as_slice().len(), *sync == WriteSync::Durable);
-                let makes_room = |errno| context.dir.makes_room_for(bytes, errno);
-                if is_durable && *written < bytes && result.is_err_and(makes_room) {
-                    *written = 0;
-                    return Next::Submit;
-                }
                 let needs_sync = is_durable && file.durable_by == DurableBy::Sync;
                 advance_write(bytes, needs_sync, written, result)
             }
@@ -300,13 +309,47 @@ impl InFlightOp {
 }
 
 impl Work {
-    /// Returns whether to repeat an open or an allocation that failed with `errno`, because the
-    /// reserve has made room for it.
-    fn makes_room(&self, errno: Errno, dir: &DataDir) -> bool {
-        if let Work::Allocate { file, bytes, step: AllocateStep::Reserve(start) } = self {
-            return dir.makes_room_to_extend(&file.fd, bytes - start, errno);
+    /// Returns the job that makes room for the current step, which has found the disk full, if the
+    /// reserve may help that step. A durable write then starts again from its first byte.
+    fn make_room(&mut self, errno: Errno) -> Option<Job> {
+        let resume = move |has_room: bool| {
+            if has_room { Resume::Repeat } else { Resume::Completed(Err(errno.into())) }
+        };
+        match self {
+            Work::Open { path, mode, step: OpenStep::First | OpenStep::Buffered } => {
+                let (path, mode) = (name(path).to_owned(), *mode);
+                Some(Box::new(move |dir| {
+                    if dir.makes_room_to_create(&path, errno) {
+                        return Resume::Repeat;
+                    }
+                    Resume::Completed(Err(dir.open_failed(&path, mode, errno)))
+                }))
+            }
+            Work::Rename { from, to } => {
+                let (from, to) = (name(from).to_owned(), name(to).to_owned());
+                Some(Box::new(move |dir| resume(dir.makes_room_to_rename(&from, &to, errno))))
+            }
+            Work::Allocate { file, bytes, step: AllocateStep::Reserve(start) } => {
+                let (file, added) = (Arc::clone(file), *bytes - *start);
+                Some(Box::new(move |dir| resume(dir.makes_room_to_extend(&file.fd, added, errno))))
+            }
+            Work::Write { buf, sync: WriteSync::Durable, written, .. }
+                if *written < buf.as_slice().len() =>
+            {
+                let bytes = buf.as_slice().len();
+                *written = 0;
+                Some(Box::new(move |dir| resume(dir.makes_room_for(bytes, errno))))
+            }
+            Work::Open { .. }
+            | Work::Close { .. }
+            | Work::Allocate { .. }
+            | Work::Write { .. }
+            | Work::Read { .. }
+            | Work::Sync { .. }
+            | Work::SyncDir { .. }
+            | Work::Remove { .. }
+            | Work::MakeDir { .. } => None,
         }
-        matches!(self, Work::Open { path, .. } if dir.makes_room_to_create(name(path), errno))
     }
 
     /// Returns whether the current step may be resubmitted. A sync is never retried, because the
@@ -368,7 +411,7 @@ fn advance_open(
 }
 
 fn advance_allocate(
-    file: &OpenFile,
+    file: &Arc<OpenFile>,
     bytes: u64,
     step: &mut AllocateStep,
     result: Result<u32, Errno>,
@@ -387,8 +430,11 @@ fn advance_allocate(
             *step = AllocateStep::SetSize;
             Next::Submit
         }
-        // Older kernels cannot truncate through the ring. This call blocks, but truncation is rare.
-        Ok(_) => Next::Completed(nothing(fs::ftruncate(&file.fd, bytes))),
+        Ok(_) => {
+            let file = Arc::clone(file);
+            let truncate = move || data_dir::retry(|| fs::ftruncate(&file.fd, bytes));
+            Next::Block(Box::new(move |_| Resume::Completed(nothing(truncate()))))
+        }
         Err(error) => Next::Completed(Err(error)),
     }
 }
@@ -515,7 +561,7 @@ mod tests {
         match advance_write(4_096, needs_sync, written, result) {
             Next::Submit => None,
             Next::Completed(result) => Some(result.is_ok()),
-            Next::Opened { .. } => panic!("a write opens nothing"),
+            Next::Opened { .. } | Next::Block(_) => panic!("a write uses only the ring"),
         }
     }
 

@@ -1,10 +1,13 @@
 //! Tests specific to io_uring: setup flags, thread affinity, and memory that the kernel still uses.
 
+use std::sync::mpsc;
+
 use kit::{Capability, require};
 
 use super::*;
 use crate::DirLock;
 use crate::buffer::AlignedBuf;
+use crate::disk::contract::intercept::intercept;
 use crate::disk::file_system::DurableBy;
 use crate::disk::{FileId, OpenMode, WriteBuf, WriteSync, data_dir};
 
@@ -252,6 +255,44 @@ fn durable_write_is_synced_where_dsync_is_untrusted() {
     assert_eq!(steps(DurableBy::Flag, WriteSync::Durable), Some(1));
     assert_eq!(steps(DurableBy::Sync, WriteSync::Durable), Some(2));
     assert_eq!(steps(DurableBy::Sync, WriteSync::Deferred), Some(1));
+}
+
+/// Regression: before Linux 6.9, each truncation blocked the event loop.
+#[test]
+fn writes_complete_during_a_truncation_that_the_ring_cannot_run() {
+    if !require(Capability::IoUring) || !require(Capability::SeccompNotifications) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (truncating, is_truncating) = mpsc::channel();
+    let (written, is_written) = mpsc::channel();
+    let work = move || {
+        let mut disk = disk(dir.path()).unwrap();
+        disk.can_truncate = false;
+        let file = create(&mut disk);
+        run(&mut disk, Op::Allocate { file, bytes: 4 * PAGE as u64 }).unwrap();
+        disk.submit(Class::Background, Tag(1), Op::Allocate { file, bytes: PAGE as u64 });
+        let mut out = Vec::new();
+        while is_truncating.try_recv().is_err() {
+            disk.poll(&mut out);
+        }
+        run(&mut disk, write(file)).unwrap();
+        written.send(()).unwrap();
+        while out.is_empty() {
+            disk.wait(None);
+            disk.poll(&mut out);
+        }
+        out.remove(0).result.unwrap();
+        run(&mut disk, Op::Close { file }).unwrap();
+        std::fs::metadata(dir.path().join("a")).unwrap().len()
+    };
+    // The truncation waits for the write, so the two cannot share a thread.
+    let bytes = intercept(&[libc::SYS_ftruncate], work, |_, _| {
+        truncating.send(()).unwrap();
+        is_written.recv().unwrap();
+        None
+    });
+    assert_eq!(bytes, PAGE as u64);
 }
 
 /// Regression: a poll returned completions without starting the operations queued behind them, so

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use engine::bytes_reader::length_u32;
+use engine::disk::open::capacity;
 use engine::{Identity, OnDamage};
 use raft::{Micros, NodeId};
 use replica::log_store::MEMBERSHIP_KIND;
@@ -99,7 +100,7 @@ fn member_policy(config: &NodeConfig) -> Option<MemberPolicy> {
 fn history_limits(config: &NodeConfig) -> io::Result<Option<HistoryLimits>> {
     let Some(mut limits) = config.history else { return Ok(None) };
     if limits.feed_bytes == FEED_BYTES_OF_DISK {
-        limits.feed_bytes = file_system_bytes(config)? / 4;
+        limits.feed_bytes = capacity(&config.data)?.total_bytes / 4;
     }
     let bytes_min = HistoryLimits::FEED_SLOTS_MIN * config.slot_bytes;
     if limits.feed_bytes < bytes_min {
@@ -111,11 +112,6 @@ fn history_limits(config: &NodeConfig) -> io::Result<Option<HistoryLimits>> {
         );
     }
     Ok(Some(limits))
-}
-
-fn file_system_bytes(config: &NodeConfig) -> io::Result<u64> {
-    let file_system = rustix::fs::statvfs(&config.data)?;
-    Ok(file_system.f_blocks.saturating_mul(file_system.f_frsize))
 }
 
 pub(super) fn replica_options(
@@ -138,7 +134,7 @@ pub(super) fn replica_options(
     Ok(ReplicaOptions {
         raft,
         checkpoint_interval_bytes: config.checkpoint_interval_bytes,
-        disk_bytes: file_system_bytes(config)?.min(quota_bytes),
+        disk_bytes: capacity(&config.data)?.total_bytes.min(quota_bytes),
         history: history_limits(config)?,
         advertise: config.advertise.clone(),
         cluster_id: record.founding.cluster_id(),

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use engine::disk::open::capacity;
 use replica::Report;
-use rustix::fs::statvfs;
 use service::budget::Budget;
 use service::counters::ClientCounters;
 use service::{LogSurvey, ZnodeStats};
@@ -58,7 +58,7 @@ pub(crate) struct Snapshot {
     /// Whether the node passes its readiness checks.
     pub(crate) is_ready: bool,
     pub(crate) process: Process,
-    /// Space left for the data directory, limited by the file system and the quota.
+    /// Space left for the data directory, limited by its fullest file system and the quota.
     pub(crate) free_bytes: Option<u64>,
 }
 
@@ -72,12 +72,9 @@ impl Snapshot {
         is_ready: bool,
     ) -> Snapshot {
         let used_bytes = report.as_ref().map_or(0, |report| report.used_bytes);
-        let free_bytes = statvfs(&node.data).ok().map(|file_system| {
-            let free_bytes = file_system.f_bavail.saturating_mul(file_system.f_frsize);
-            match node.space_bytes_max {
-                0 => free_bytes,
-                bytes_max => free_bytes.min(bytes_max.saturating_sub(used_bytes)),
-            }
+        let free_bytes = capacity(&node.data).ok().map(|storage| match node.space_bytes_max {
+            0 => storage.free_bytes,
+            bytes_max => storage.free_bytes.min(bytes_max.saturating_sub(used_bytes)),
         });
         Snapshot {
             node,

@@ -39,6 +39,11 @@ impl Rotation {
         self.members = others().count() as u64 + 1;
     }
 
+    /// Whether this node is the only member.
+    pub(super) fn is_alone(&self) -> bool {
+        self.members == 1
+    }
+
     /// Returns the bytes of log after which the next checkpoint is due, given the full interval.
     pub(super) fn due_bytes(&self, interval_bytes: u64) -> u64 {
         let later_shares = if self.is_first { self.members - 1 - self.rank } else { 0 };

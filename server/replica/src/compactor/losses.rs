@@ -7,10 +7,7 @@ use parking_lot::RwLock;
 use raft::Micros;
 use state::{RESTORE_MARKER, State};
 
-use crate::timing::CHECK_INTERVAL_US;
-
-/// The shortest time between two warnings of one kind.
-const WARNING_INTERVAL_US: u64 = 60_000_000;
+use crate::timing::{CHECK_INTERVAL_US, WARNING_INTERVAL_US};
 
 /// Why history has ended earlier than configured.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -210,8 +210,12 @@ impl Announcer {
         let Some((leader, link)) = leader else { return Some(announcement) };
         let mut command = BytesMut::new();
         encode_command(Origin::NONE, &announcement, &mut command);
-        let relay =
-            Forward::Command { room: SpaceNeed::Frees, wait_ms: 0, command: command.freeze() };
+        let relay = Forward::Command {
+            room: SpaceNeed::Frees,
+            sender: None,
+            wait_ms: 0,
+            command: command.freeze(),
+        };
         cx.out.send(leader, link, Lane::Urgent, PeerMessage::Relay { id: 0, relay });
         None
     }

@@ -19,6 +19,7 @@ const PROMOTE_MEMBER: u8 = 8;
 const REMOVE_MEMBER: u8 = 9;
 const FEED_FITS: u8 = 10;
 const PROVISIONAL_KEEP_ALIVE: u8 = 11;
+const COMMAND_WITH_SENDER: u8 = 12;
 
 const PLACED: u8 = 0;
 const ALIVE: u8 = 1;
@@ -36,6 +37,15 @@ pub enum SpaceNeed {
     /// The command adds no data. For example, it deletes keys, compacts history, releases or stops
     /// waiting for a lock, or closes a session.
     Frees,
+}
+
+/// The client of a command, by which a full leader divides its headroom.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sender {
+    /// The number of the client's user or host.
+    pub party: u64,
+    /// The number of the client's connection on the node that has received the command.
+    pub connection: u64,
 }
 
 /// A request to read or renew the expiry timer that the leader keeps for a lease.
@@ -68,6 +78,9 @@ pub enum Forward {
     Command {
         /// Whether the command needs disk space.
         room: SpaceNeed,
+        /// The client, if the command needs space. Sent only to a leader that supports feature
+        /// level 13.
+        sender: Option<Sender>,
         /// How long a lock acquire may wait, in milliseconds; 0 for other commands.
         wait_ms: u64,
         /// The command, encoded as in a log entry.
@@ -170,7 +183,14 @@ impl Forward {
     /// appended to `tail` without being copied.
     pub(super) fn encode_into(&self, body: &mut Vec<u8>, tail: &mut Vec<Bytes>) {
         match self {
-            Forward::Command { room, wait_ms, command } => {
+            Forward::Command { room: SpaceNeed::Needs, sender: Some(sender), wait_ms, command } => {
+                body.push(COMMAND_WITH_SENDER);
+                for number in [*wait_ms, sender.party, sender.connection] {
+                    put_u64(body, number);
+                }
+                tail.push(command.clone());
+            }
+            Forward::Command { room, wait_ms, command, .. } => {
                 body.push(match room {
                     SpaceNeed::Needs => COMMAND_THAT_NEEDS_SPACE,
                     SpaceNeed::Frees => COMMAND_THAT_FREES,
@@ -217,9 +237,13 @@ impl Forward {
     pub(super) fn decode(frame: &Bytes, mut reader: Reader<'_>) -> Result<Forward, Malformed> {
         const WHAT: &str = "relayed request";
         let (kind, number) = (reader.u8(WHAT)?, reader.u64(WHAT)?);
-        let room = match kind {
-            COMMAND_THAT_NEEDS_SPACE => SpaceNeed::Needs,
-            COMMAND_THAT_FREES => SpaceNeed::Frees,
+        let (room, sender) = match kind {
+            COMMAND_THAT_NEEDS_SPACE => (SpaceNeed::Needs, None),
+            COMMAND_THAT_FREES => (SpaceNeed::Frees, None),
+            COMMAND_WITH_SENDER => {
+                let (party, connection) = (reader.u64(WHAT)?, reader.u64(WHAT)?);
+                (SpaceNeed::Needs, Some(Sender { party, connection }))
+            }
             KEEP_ALIVE => {
                 reader.finish(WHAT)?;
                 return Ok(Forward::KeepAlive { session: number });
@@ -251,7 +275,7 @@ impl Forward {
             _ => return Err(Malformed { what: WHAT }),
         };
         let command = frame.slice(frame.len() - reader.remaining()..);
-        Ok(Forward::Command { room, wait_ms: number, command })
+        Ok(Forward::Command { room, sender, wait_ms: number, command })
     }
 }
 

@@ -82,7 +82,7 @@ fn samples() -> Vec<PeerMessage> {
         known,
     };
     let command = payload.clone();
-    let command = Forward::Command { room: SpaceNeed::Frees, wait_ms: 70, command };
+    let command = Forward::Command { room: SpaceNeed::Frees, sender: None, wait_ms: 70, command };
     let placed = ForwardReply::Placed { entry: log_id(5, 11), position: 3 };
     let (code, message) = (ErrorCode::Unavailable, "no leader".to_owned());
     let refused = ForwardReply::Refused { code, retry_after_ms: 50, message };
@@ -153,6 +153,20 @@ fn later_samples() -> [(PeerMessage, &'static str); 9] {
             "3508 02010000000000000300000000000000",
         ),
     ]
+}
+
+#[test]
+fn forwarded_command_names_its_sender() {
+    let (sender, command) = (Some(super::Sender { party: 3, connection: 4 }), "ab".into());
+    let relay = Forward::Command { room: SpaceNeed::Needs, sender, wait_ms: 2, command };
+    let message = PeerMessage::Relay { id: 1, relay };
+    let mut wire = joined(&message);
+    let [id, wait_ms, party, connection] = [1, 2, 3, 4].map(u64::to_le_bytes);
+    assert_eq!(
+        wire[HEADER_BYTES..],
+        [&id[..], &[12], &wait_ms, &party, &connection, b"ab"].concat()
+    );
+    assert_eq!(decode(&mut wire, BODY_BYTES_MAX), Ok(Some(message)));
 }
 
 #[test]

@@ -12,6 +12,8 @@
 //! | Fits only if unapplied writes fail | Retryable error |
 //! | Any other | `ResourceExhausted` |
 //!
+//! A client gets only a [share](super::shares) of the headroom.
+//!
 //! No command is decoded while there is no shortage.
 
 use engine::disk::Disk;
@@ -23,6 +25,7 @@ use support::condition::Description;
 use support::readiness_probe;
 
 use super::ledger::{Fit, Ledger, UNPROPOSED, Usage};
+use super::shares::{Claimant, Shares};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::{MemoryBudget, size};
@@ -63,6 +66,7 @@ struct Shortage {
     headroom_bytes: u64,
     /// An entry at or after the writes that preceded the shortage; `None` once it is applied.
     unchecked_upto: Option<LogIndex>,
+    shares: Shares,
 }
 
 /// What a command takes of the headroom.
@@ -80,10 +84,13 @@ enum Refusal {
     Grows,
     /// The command does not fit in this part of the headroom of a resource.
     NoHeadroom(Resource, u64),
+    /// The client has used its share of this part of the headroom of a resource.
+    NoShare(Resource, u64),
 }
 
 impl CapacityGuard {
-    /// Returns the error for an encoded command, or admits it. `is_disk_full` is cluster-wide.
+    /// Returns the error for an encoded command, or admits it. `is_disk_full` is cluster-wide. A
+    /// command without a `claimant` is limited only by the whole headroom.
     ///
     /// Requires: this node leads.
     #[inline]
@@ -92,12 +99,12 @@ impl CapacityGuard {
         cx: &Context<'_, impl Disk, impl Outbox>,
         (memory, is_disk_full): (&MemoryBudget, bool),
         command: &[u8],
-        need: SpaceNeed,
+        (need, claimant): (SpaceNeed, Option<Claimant>),
     ) -> Option<Error> {
         if !is_disk_full && !memory.is_full() || need == SpaceNeed::Frees {
             return None;
         }
-        self.check(cx, memory, is_disk_full, command)
+        self.check(cx, memory, is_disk_full, command, claimant)
     }
 
     /// Releases the reservations of applied writes, and forgets the shortages that have ended. Must
@@ -126,6 +133,7 @@ impl CapacityGuard {
         memory: &MemoryBudget,
         is_disk_full: bool,
         command: &[u8],
+        claimant: Option<Claimant>,
     ) -> Option<Error> {
         self.forget_ended(cx, memory, is_disk_full);
         let state = cx.state.read();
@@ -141,6 +149,7 @@ impl CapacityGuard {
                     base_bytes,
                     headroom_bytes,
                     unchecked_upto,
+                    shares: Shares::default(),
                 });
             }
         }
@@ -148,9 +157,9 @@ impl CapacityGuard {
         let weighed = match state.estimate_growth(command) {
             Growth::None => Ok(()),
             Growth::Sessions(bytes) if !is_readiness_probe(command) => {
-                self.claim(&state, Claim { bytes, divisor: 1, takes_disk: true })
+                self.claim(&state, Claim { bytes, divisor: 1, takes_disk: true }, claimant)
             }
-            Growth::Keys(growth) => self.weigh_keys(&state, &growth),
+            Growth::Keys(growth) => self.weigh_keys(&state, &growth, claimant),
             Growth::Sessions(_) | Growth::Unknown => Err(Refusal::Grows),
         };
         let describe = |resource| match resource {
@@ -162,6 +171,11 @@ impl CapacityGuard {
             Refusal::Grows => describe(first),
             Refusal::NoHeadroom(resource, bytes) => format!(
                 "{}; the headroom of {} for this kind of write is used up too",
+                describe(resource),
+                size(bytes)
+            ),
+            Refusal::NoShare(resource, bytes) => format!(
+                "{}; this client has used its share of the headroom of {} for this kind of write",
                 describe(resource),
                 size(bytes)
             ),
@@ -183,7 +197,12 @@ impl CapacityGuard {
     }
 
     /// Admits a write of keys, and reserves its growth.
-    fn weigh_keys(&mut self, state: &State, growth: &KeyGrowth<'_>) -> Result<(), Refusal> {
+    fn weigh_keys(
+        &mut self,
+        state: &State,
+        growth: &KeyGrowth<'_>,
+        claimant: Option<Claimant>,
+    ) -> Result<(), Refusal> {
         let fit = |class| self.keys.fit(FULL, &growth.charge(class), || growth.net(class));
         let mut class = KeyClass::All;
         let (mut verdict, mut claim) =
@@ -200,31 +219,46 @@ impl CapacityGuard {
             Fit::Undecided => return Err(Refusal::Undecided),
             Fit::Exceeds(_) => return Err(Refusal::Grows),
         };
-        self.claim(state, claim)?;
+        self.claim(state, claim, claimant)?;
         self.keys.reserve(&growth.charge(class), Amount::ZERO, is_swap);
         Ok(())
     }
 
     /// Reserves a part of the headroom of every shortage.
-    fn claim(&mut self, state: &State, claim: Claim) -> Result<(), Refusal> {
+    fn claim(
+        &mut self,
+        state: &State,
+        claim: Claim,
+        claimant: Option<Claimant>,
+    ) -> Result<(), Refusal> {
         if claim.bytes == 0 {
             return Ok(());
         }
         let amount = |bytes: u64| Amount { keys: 0, bytes: bytes.cast_signed() };
         let growth = amount(claim.bytes);
         let charge = QuotaCharge { quota: 0, growth, size: growth };
-        for &Shortage { resource, base_bytes, headroom_bytes, .. } in &self.shortages {
-            if resource == Resource::Disk && !claim.takes_disk {
-                continue;
-            }
-            let share_bytes = headroom_bytes / claim.divisor;
-            let (used, limit) = (resource.used_bytes(state), base_bytes + share_bytes);
+        let is_claimed = |it: &&mut Shortage| it.resource != Resource::Disk || claim.takes_disk;
+        for shortage in self.shortages.iter_mut().filter(is_claimed) {
+            let Shortage { resource, base_bytes, headroom_bytes, .. } = *shortage;
+            let part_bytes = headroom_bytes / claim.divisor;
+            let (used, limit) = (resource.used_bytes(state), base_bytes + part_bytes);
             let usage = Usage { used: amount(used), limit: amount(limit), freed: Amount::ZERO };
             match self.claims.fit(usage, &charge, || growth) {
                 Fit::Fits { .. } => {}
                 Fit::Undecided => return Err(Refusal::Undecided),
-                Fit::Exceeds(_) => return Err(Refusal::NoHeadroom(resource, share_bytes)),
+                Fit::Exceeds(_) => return Err(Refusal::NoHeadroom(resource, part_bytes)),
             }
+            let unapplied = self.claims.reserved().bytes;
+            let used = used.saturating_add_signed(unapplied);
+            shortage.shares.observe(used.saturating_sub(base_bytes));
+            let free = limit.saturating_sub(used + claim.bytes);
+            if claimant.is_some_and(|it| !shortage.shares.allows(it, claim.bytes, free)) {
+                return Err(Refusal::NoShare(resource, part_bytes));
+            }
+        }
+        if let Some(claimant) = claimant {
+            let claimed = self.shortages.iter_mut().filter(is_claimed);
+            claimed.for_each(|shortage| shortage.shares.charge(claimant, claim.bytes));
         }
         self.claims.reserve(&charge, Amount::ZERO, false);
         Ok(())

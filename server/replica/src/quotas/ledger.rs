@@ -58,6 +58,11 @@ impl Ledger {
         if self.swaps > 0 { charge.size } else { charge.growth }
     }
 
+    /// Returns the growth of the unapplied writes.
+    pub(super) fn reserved(&self) -> Amount {
+        self.growth
+    }
+
     /// Checks a write against a usage and the unapplied writes. `net_growth` returns what the write
     /// adds, less what it certainly frees.
     pub(super) fn fit(

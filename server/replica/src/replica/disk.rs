@@ -14,7 +14,6 @@ use crate::input::{Answer, Outbox};
 use crate::log_store::log_id_of;
 use crate::peer_message::PeerMessage;
 use crate::shutdown::Stop;
-use crate::space::log_space_level;
 use crate::values::{FeedReader, Purpose, Read};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -104,10 +103,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Event::Repaired { faulty } => {
                 tracing::info!(faulty, "damaged entries of the log are repaired");
             }
-            Event::RoomChanged(room) => {
-                log_space_level(room, self.engine.health());
-                self.check_space();
-            }
+            Event::RoomChanged(_) => self.check_space(),
             Event::Damaged(rot) => {
                 tracing::error!(
                     %rot,

@@ -15,6 +15,7 @@ use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal,
 use crate::members;
 use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
+use crate::quotas::Claimant;
 use crate::repair::FetchReply;
 use crate::replays::FeedRead;
 use crate::sessions::Renewal;
@@ -153,8 +154,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             return self.forwarder.forward_command(&mut context!(self), proposal);
         }
+        let claimant = proposal.sender().map(|sender| (self.raft.id(), sender));
         let Proposal { reply_to, command, room, wait, level, .. } = proposal;
-        match self.rejection(&command, room, level) {
+        match self.rejection(&command, (room, claimant), level) {
             Some(error) => self.out.answer(reply_to, Answer::Error(error)),
             None => {
                 self.add_command(&command, Some(Waiter { reply_to: Some(reply_to), wait }), None);
@@ -167,7 +169,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn rejection(
         &mut self,
         command: &[u8],
-        need: SpaceNeed,
+        need: (SpaceNeed, Option<Claimant>),
         level: u16,
     ) -> Option<protocol::Error> {
         let cx = context!(self);
@@ -386,8 +388,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Handles a request that a peer forwarded to this node.
     pub(super) fn handle_forward(&mut self, requester: Requester, relay: Forward) {
-        let (room, wait_ms, command) = match relay {
-            Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
+        let (need, wait_ms, command) = match relay {
+            Forward::Command { room, sender, wait_ms, command } => {
+                ((room, sender.map(|sender| (requester.peer, sender))), wait_ms, command)
+            }
             Forward::KeepAlive { .. }
             | Forward::ProvisionalKeepAlive { .. }
             | Forward::LeaseTimer(_)
@@ -429,7 +433,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 return self.out.close(requester.peer, requester.link);
             }
         };
-        if let Some(error) = self.rejection(&command, room, decoded.command.level()) {
+        if let Some(error) = self.rejection(&command, need, decoded.command.level()) {
             return context!(self).reject(requester, error);
         }
         let wait = if let CommandRef::LockAcquire { name, .. } = decoded.command {

@@ -10,6 +10,7 @@ use crate::error::Finding;
 use crate::forwarder::Forwarder;
 use crate::input::{Answer, Notice, Outbox};
 use crate::shutdown::{Stop, StopRequest};
+use crate::space::request_entry;
 use crate::timing::DRAIN;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -33,6 +34,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         self.checkpointer.request_last();
+        if self.checkpointer.must_save_window() {
+            request_entry(&mut context!(self));
+        }
         self.begin_requested_shutdown();
         if matches!(self.stop_request, StopRequest::Checkpoint { .. }) {
             tracing::info!("writing a checkpoint before shutdown to speed up the next start");

@@ -24,7 +24,9 @@ use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 use crate::run_writer::{RunWriter, run_size};
 use crate::space::has_space_for_history;
-use crate::timing::{PEER_RETRY_US, PROPOSAL_RETRY_US, SPACE_RETRY_US, STALLED_TRANSFER};
+use crate::timing::{
+    PEER_RETRY_US, PROPOSAL_RETRY_US, SPACE_RETRY_US, STALLED_TRANSFER, WARNING_INTERVAL_US,
+};
 
 /// The longest wait after the disk was short of space: an hour.
 const BACKOFF_US_MAX: u64 = 3_600_000_000;
@@ -47,6 +49,8 @@ pub(super) struct FeedReceiver {
     /// on.
     lacking: BTreeMap<NodeId, Range<ChangePosition>>,
     compact_at: Micros,
+    /// When a compaction may be logged again. Full disks need one for every log file they free.
+    warn_at: Micros,
     /// No run is fetched before this time, because the disk was short of space.
     fetch_at: Micros,
     /// The wait after a shortage. It doubles whenever a fetch has ended in another shortage, so
@@ -195,7 +199,10 @@ impl FeedReceiver {
         }
         let revision = (end > start).then(|| revision_after(end))?;
         self.compact_at = cx.now.plus(PROPOSAL_RETRY_US);
-        tracing::warn!("no member has all changes below revision {revision}; compacting them");
+        if cx.now >= self.warn_at {
+            self.warn_at = cx.now.plus(WARNING_INTERVAL_US);
+            tracing::warn!("no member has all changes below revision {revision}; compacting them");
+        }
         Some(Command::CompactPart { part: HistoryPart::Feed, revision })
     }
 

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use engine::format::FORMAT_VERSION;
 use protocol::{Certainty, ErrorCode, Operation};
+use replica::peer_message::Sender;
 use replica::{Answer, ReplicaError};
 use state::{CAPACITY_LEVEL, Command, encode_operations};
 
@@ -179,4 +180,30 @@ fn overwrites_reserve_no_checkpoint_space() {
     cluster.advance(100);
     let spare_bytes = cluster.node(leader).engine().status().spare_bytes;
     assert!((1..MIB / 4).contains(&spare_bytes), "{spare_bytes}");
+}
+
+/// Regression: one connection opened sessions until the headroom of a full disk was used up, and
+/// no other client could take a lock.
+#[test]
+fn one_client_cannot_use_up_the_headroom() {
+    for is_forwarded in [false, true] {
+        let (mut cluster, _) = with_disks(24);
+        cluster.relay();
+        fill_with(&mut cluster, 1, |it| Operation::put(format!("{it}"), vec![7; 40_000]));
+        let leader = cluster.leader();
+        let (node, mut nonce) = (if is_forwarded { leader % 3 + 1 } else { leader }, 0);
+        let mut open_session = |party, connection| loop {
+            (cluster.sender, nonce) = (Sender { party, connection }, nonce + 1);
+            let open = Command::SessionOpen { ttl_ms: 600_000, nonce, label: Bytes::new() };
+            let Answer::Error(error) = cluster.execute(node, &open) else { return Ok(()) };
+            if error.code != ErrorCode::TooManyRequests {
+                return Err(error.message);
+            }
+        };
+        let refusal = (0..5_000).find_map(|_| open_session(1, 1).err()).unwrap();
+        assert_eq!(open_session(1, 2), Ok(()), "another connection of the same host");
+        assert!(refusal.contains("this client has used its share of the headroom"), "{refusal}");
+        assert!((3..5_000).any(|connection| open_session(1, connection).is_err()));
+        assert_eq!(open_session(2, 5_000), Ok(()), "another host");
+    }
 }

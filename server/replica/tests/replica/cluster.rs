@@ -9,7 +9,7 @@ use engine::{Options, ValueRequest};
 use protocol::IfNotLeader;
 use raft::{LogIndex, Micros, RecoveryId};
 use replica::membership::LocalMembership;
-use replica::peer_message::PeerMessage;
+use replica::peer_message::{PeerMessage, Sender};
 use replica::simulated::{self, Recorder, STEP_US, Settings, charter};
 use replica::{
     AcquireWait, Answer, ClientId, Finding, Input, Job, KnownNodes, MembersRequest, Proposal,
@@ -21,6 +21,8 @@ pub(crate) struct Cluster {
     nodes: simulated::Cluster<Recorder>,
     last_request: u64,
     /// Whether a follower rejects the test's requests or forwards them to the leader.
+    /// The party and the connection of later proposals. Party 0 is the node itself.
+    pub(crate) sender: Sender,
     if_not_leader: IfNotLeader,
     is_intercepted: Option<fn(&PeerMessage) -> bool>,
     /// The messages that were intercepted, with their receivers.
@@ -57,6 +59,7 @@ impl Cluster {
         Cluster {
             nodes,
             last_request: 0,
+            sender: Sender { party: 0, connection: 1 },
             if_not_leader: IfNotLeader::Refuse,
             is_intercepted: None,
             intercepted: Vec::new(),
@@ -154,7 +157,7 @@ impl Cluster {
 
     pub(crate) fn reply_to(&mut self) -> ReplyTo {
         self.last_request += 1;
-        ReplyTo::new(ClientId(1), self.last_request)
+        ReplyTo::new(ClientId(self.sender.connection), self.last_request)
     }
 
     /// Whether the node's next event-loop turn is due immediately.
@@ -191,7 +194,7 @@ impl Cluster {
         let mut encoded = BytesMut::new();
         encode_command(origin, command, &mut encoded);
         let (reply_to, command) = (self.reply_to(), encoded.freeze());
-        let if_not_leader = self.if_not_leader;
+        let (if_not_leader, party) = (self.if_not_leader, self.sender.party);
         self.push(
             id,
             Input::Propose(Proposal {
@@ -201,7 +204,7 @@ impl Cluster {
                 room,
                 wait,
                 level: 0,
-                party: 0,
+                party,
             }),
         );
         reply_to.request

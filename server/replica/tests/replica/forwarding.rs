@@ -339,6 +339,7 @@ fn malformed_forwarded_command_closes_the_link() {
     let (mut cluster, leader, follower) = forwarding();
     let relay = Forward::Command {
         room: SpaceNeed::Needs,
+        sender: None,
         wait_ms: 0,
         command: Bytes::from_static(b"put"),
     };

@@ -6,10 +6,9 @@ use std::path::Path;
 use std::process::Stdio;
 
 use ctl::timing::RESPONSE_TIMEOUT;
-use engine::disk::open::{Backend, Mount, durability_warning, lacks_inodes, mount};
+use engine::disk::open::{Backend, Mount, capacity, durability_warning, lacks_inodes, mount};
 use node::config::NodeConfig;
 use node::descriptors::connections_allowed;
-use rustix::fs::statvfs;
 use rustix::process::{Resource, getrlimit};
 use rustix::system::uname;
 use tokio::process::Command;
@@ -166,8 +165,8 @@ pub(super) fn limits(config: &NodeConfig) -> Vec<Finding> {
 /// uses counts as available.
 pub(super) fn space(config: &NodeConfig) -> Finding {
     let dir = nearest_existing_dir(&config.data);
-    let free = match statvfs(&dir) {
-        Ok(stat) => stat.f_bavail.saturating_mul(stat.f_frsize),
+    let free = match capacity(&dir) {
+        Ok(storage) => storage.free_bytes,
         Err(error) => {
             let text = format!("cannot determine the free space in {}: {error}", dir.display());
             return Finding::warning("space", text, "check it with `df`");

@@ -95,6 +95,10 @@ fn execute(
         let result =
             injected.take_if(|(at, _)| Some(*at) == call).map_or(real, |(_, result)| result);
         disk.on_step_completed(&RawCompletion { user_data: 0, result, has_more: false });
+        // No reserve can make room, so the worker ends an operation that has found the disk full.
+        if [-libc::ENOSPC, -libc::EDQUOT].contains(&result) {
+            disk.sleep(None);
+        }
     }
     (calls, disk.ready.remove(0).result)
 }

@@ -1,5 +1,6 @@
 //! What a lack of disk space costs the history, on the node itself and on the others.
 
+use bytes::Bytes;
 use protocol::ChangePosition;
 use replica::HistoryLimits;
 use state::{Command, Origin, RevisionError, State};
@@ -59,6 +60,52 @@ fn overwrite_full_disks(changes: u64) {
     cluster.await_state(leader, |state| state.feed().first_revision() > 200);
     assert!(figure(&mut cluster, leader, "history_cuts") > 3);
     assert_eq!(logged.count("the disk is short of space"), 3, "one warning per node");
+}
+
+/// Regression: while every write succeeded, the nodes logged each second that they rejected new
+/// data, and that no member had all changes.
+#[test]
+fn node_warns_of_rejected_data_only_once_it_can_free_no_space() {
+    let (logged, _guard) = Logged::warnings();
+    let (mut cluster, leader) = led_with_history(HistoryLimits::UNLIMITED);
+    (1..=3).for_each(|node| cluster.disk(node).set_capacity(Some(24 << 20)));
+    overwrite_slowly(&mut cluster, leader, 60 << 20);
+    assert!(cluster.now_us() < 60_000_000);
+    assert_eq!(logged.count("the disk is full"), 0, "{}", logged.count("new data is rejected"));
+    assert_eq!(logged.count("is low on disk space"), 3, "one warning per node");
+    assert_eq!(logged.count("no member has all changes"), 1);
+    fill(&mut cluster, leader, 1);
+    cluster.advance_seconds(5);
+    assert!(logged.count("the disk is full") > 0);
+}
+
+/// Regression: a single node with a full disk lost most of its window in a clean restart, and had
+/// announced that it would fetch that history from its peers.
+#[test]
+fn only_member_saves_its_window_before_a_shutdown_on_a_full_disk() {
+    let (logged, _guard) = Logged::warnings();
+    let mut cluster = Cluster::stopped([1]);
+    cluster.settings.history = HistoryLimits::UNLIMITED;
+    cluster.start_all();
+    cluster.leader();
+    for number in 0..4_000 {
+        let put = Command::Put { key: format!("{number:0100}").into(), value: Bytes::new() };
+        cluster.propose(1, Origin::NONE, &put);
+    }
+    cluster.await_state(1, |state| state.keys() == 4_000);
+    cluster.disk(1).set_capacity(Some(24 << 20));
+    fill(&mut cluster, 1, 0);
+    cluster.advance_seconds(5);
+    assert!(logged.count("checkpoints omit recent history") > 0);
+    let window = |state: &State| (state.feed().window_from(), state.revision());
+    let before = cluster.read(1, window);
+    assert!(before.0 + 100 < before.1, "{before:?}");
+    cluster.push(1, replica::Input::Stop);
+    cluster.run_until(|cluster| cluster.node(1).is_stopped().then_some(()));
+    cluster.restart(1);
+    cluster.await_state(1, |state| state.revision() == before.1);
+    assert_eq!(cluster.read(1, window), before);
+    assert_eq!(logged.count("from its peers"), 0);
 }
 
 /// Regression: a full leader that could not hand over compacted the feed of the whole cluster.

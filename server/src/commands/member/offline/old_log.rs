@@ -34,8 +34,7 @@ impl OldLog<'_> {
 
     /// Whether the file system has enough free space for a second log of the same size.
     pub(super) fn has_space_for_copy(&self) -> io::Result<bool> {
-        let stat = rustix::fs::statvfs(self.dir)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize) >= self.bytes)
+        Ok(engine::disk::open::capacity(self.dir)?.free_bytes >= self.bytes)
     }
 
     /// Moves the log and the checkpoints into a new subdirectory, and returns that subdirectory's
