@@ -187,7 +187,7 @@ fn overwrites_reserve_no_checkpoint_space() {
 #[test]
 fn one_client_cannot_use_up_the_headroom() {
     for is_forwarded in [false, true] {
-        let (mut cluster, _) = with_disks(24);
+        let (mut cluster, _) = with_disks(14);
         cluster.relay();
         fill_with(&mut cluster, 1, |it| Operation::put(format!("{it}"), vec![7; 40_000]));
         let leader = cluster.leader();

@@ -69,13 +69,13 @@ fn node_warns_of_rejected_data_only_once_it_can_free_no_space() {
     let (logged, _guard) = Logged::warnings();
     let (mut cluster, leader) = led_with_history(HistoryLimits::UNLIMITED);
     (1..=3).for_each(|node| cluster.disk(node).set_capacity(Some(24 << 20)));
-    overwrite_slowly(&mut cluster, leader, 60 << 20);
+    overwrite_slowly(&mut cluster, leader, 40 << 20);
     assert!(cluster.now_us() < 60_000_000);
-    assert_eq!(logged.count("the disk is full"), 0, "{}", logged.count("new data is rejected"));
+    assert_eq!(logged.count("the disk is full"), 0);
     assert_eq!(logged.count("is low on disk space"), 3, "one warning per node");
     assert_eq!(logged.count("no member has all changes"), 1);
     fill(&mut cluster, leader, 1);
-    cluster.advance_seconds(5);
+    cluster.advance_seconds(2);
     assert!(logged.count("the disk is full") > 0);
 }
 
@@ -97,13 +97,14 @@ fn only_member_saves_its_window_before_a_shutdown_on_a_full_disk() {
     fill(&mut cluster, 1, 0);
     cluster.advance_seconds(5);
     assert!(logged.count("checkpoints omit recent history") > 0);
-    let window = |state: &State| (state.feed().window_from(), state.revision());
+    let window =
+        |state: &State| (state.oldest_revision(), state.revision(), state.missing_history());
     let before = cluster.read(1, window);
     assert!(before.0 + 100 < before.1, "{before:?}");
     cluster.push(1, replica::Input::Stop);
     cluster.run_until(|cluster| cluster.node(1).is_stopped().then_some(()));
     cluster.restart(1);
-    cluster.await_state(1, |state| state.revision() == before.1);
+    cluster.advance_seconds(3);
     assert_eq!(cluster.read(1, window), before);
     assert_eq!(logged.count("from its peers"), 0);
 }
