@@ -319,6 +319,12 @@ pub trait Disk {
         None
     }
 
+    /// Returns by how many bytes the directory can still grow, or `None` if that is unknown. Makes a
+    /// system call, so it suits only rare decisions.
+    fn unused_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the conditions that no completion reports. Cheap enough to call for each write.
     fn health(&self) -> Health {
         Health::default()

@@ -289,6 +289,11 @@ impl DataDir {
         file_system::free_bytes(&self.root).ok()
     }
 
+    /// Returns the free bytes of the file system, if it reports them.
+    pub(super) fn unused_bytes(&self) -> Option<u64> {
+        file_system::known_free_bytes(&self.root).ok()?
+    }
+
     /// Whether files are opened with `O_DIRECT`.
     pub(super) fn is_direct(&self) -> bool {
         self.direct

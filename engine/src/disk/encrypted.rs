@@ -102,6 +102,10 @@ impl<D: Disk> Disk for Encrypted<D> {
         self.disk.wait(timeout);
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        self.disk.unused_bytes()
+    }
+
     forward_queries!(disk);
 }
 

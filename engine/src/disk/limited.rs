@@ -147,5 +147,11 @@ impl<D: Disk> Disk for Limited<D> {
         }
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        // Without a limit, the difference exceeds 64 bits.
+        let below_limit = u64::try_from(self.bytes_max.saturating_sub(self.used)).ok();
+        below_limit.into_iter().chain(self.disk.unused_bytes()).min()
+    }
+
     forward_queries!(disk);
 }

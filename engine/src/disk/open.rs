@@ -261,6 +261,10 @@ impl Disk for AnyDisk {
         on_backend!(self, disk => disk.free_bytes())
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        on_backend!(self, disk => disk.unused_bytes())
+    }
+
     fn health(&self) -> Health {
         on_backend!(self, disk => disk.health())
     }

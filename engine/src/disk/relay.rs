@@ -198,6 +198,10 @@ impl Disk for RelayedDisk {
         self.0.dir.free_bytes()
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        self.0.dir.unused_bytes()
+    }
+
     fn health(&self) -> Health {
         self.0.dir.health()
     }

@@ -487,6 +487,11 @@ impl Disk for SimHandle {
     fn is_preallocated(&self, _file: FileId) -> bool {
         self.preallocates
     }
+
+    fn unused_bytes(&self) -> Option<u64> {
+        let core = self.alive()?;
+        Some(core.faults.capacity_bytes?.saturating_sub(core.volume.used_bytes()))
+    }
 }
 
 #[cfg(test)]

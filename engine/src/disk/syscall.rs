@@ -193,6 +193,10 @@ impl Disk for SyscallDisk {
         self.shared.dir.free_bytes()
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        self.shared.dir.unused_bytes()
+    }
+
     fn health(&self) -> Health {
         self.shared.dir.health()
     }

@@ -584,6 +584,10 @@ impl Disk for UringDisk {
         self.dir.free_bytes()
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        self.dir.unused_bytes()
+    }
+
     fn health(&self) -> Health {
         self.dir.health()
     }

@@ -43,6 +43,12 @@ impl<D: Disk> Engine<D> {
         self.gauge.room()
     }
 
+    /// Returns by how many bytes the data directory can still grow, within its file system and its
+    /// size limit; see [`Disk::unused_bytes`].
+    pub fn unused_bytes(&self) -> Option<u64> {
+        self.disk.unused_bytes()
+    }
+
     /// Returns the condition of the data directory.
     pub fn health(&self) -> Health {
         self.disk.health()

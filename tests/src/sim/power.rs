@@ -145,6 +145,10 @@ impl Disk for Power {
     fn is_preallocated(&self, file: FileId) -> bool {
         self.handle.is_preallocated(file)
     }
+
+    fn unused_bytes(&self) -> Option<u64> {
+        self.handle.unused_bytes()
+    }
 }
 
 /// A copy of the disk after a power failure that drops everything not yet durable.

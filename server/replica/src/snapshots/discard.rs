@@ -123,10 +123,13 @@ pub(super) fn answer(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId,
     }
 }
 
-/// Returns how much of a snapshot the space that this node now occupies could hold.
+/// Returns how much of a snapshot fits into the space that this node now occupies, and the free
+/// space beside it.
 fn bytes_when_empty(engine: &Engine<impl Disk>) -> u64 {
     let status = engine.status();
     let checkpoints: u64 = engine.checkpoints().iter().map(|info| info.body_bytes).sum();
-    let slots = (status.slots as u64).saturating_sub(SPARE_SLOTS);
-    slots * engine.meta().slot_bytes + checkpoints + status.spare_bytes
+    let slot_bytes = engine.meta().slot_bytes;
+    let used_bytes = status.slots as u64 * slot_bytes + checkpoints + status.spare_bytes;
+    let total_bytes = used_bytes.saturating_add(engine.unused_bytes().unwrap_or(0));
+    total_bytes.saturating_sub(SPARE_SLOTS * slot_bytes)
 }

@@ -21,7 +21,7 @@ fn with_disks(mebibytes: u64) -> (Cluster, u64) {
 }
 
 /// Returns a key of 200 bytes, which no checkpoint can compress.
-fn random_key(number: u64) -> Bytes {
+pub(crate) fn random_key(number: u64) -> Bytes {
     let mut word = number;
     let mut next = |_| {
         word = word.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);

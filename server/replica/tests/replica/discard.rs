@@ -9,7 +9,9 @@ use engine::disk::simulated::OpKind;
 use replica::membership::LocalMembership;
 use replica::simulated::Recorder;
 use replica::{ReplicaError, finish_discard};
+use state::{Command, Operation, State, encode_operations};
 
+use crate::capacity::random_key;
 use crate::cluster::Cluster;
 use crate::space::{check_count, delete, fill, put};
 
@@ -37,7 +39,7 @@ fn with_half_full_follower(changed: u64) -> (Cluster, u64, u64) {
 }
 
 fn await_revision(cluster: &mut Cluster, leader: u64, follower: u64) {
-    let revision = cluster.read(leader, state::State::revision);
+    let revision = cluster.read(leader, State::revision);
     cluster.await_state(follower, |state| state.revision() == revision);
 }
 
@@ -81,7 +83,7 @@ fn follower_without_room_stops_voting_and_then_discards_its_data() {
     assert!(matches!(cluster.node(follower).ended(), Err(ReplicaError::Discarding)));
     let stored = LocalMembership::decode(&cluster.node(follower).engine().meta().application);
     assert!(stored.is_ok_and(|record| record.doubt.is_some() && record.is_discarding));
-    assert_eq!(cluster.read(follower, state::State::keys) as u64, KEYS);
+    assert_eq!(cluster.read(follower, State::keys) as u64, KEYS);
 
     cluster.restart(follower);
     let raft = cluster.node(follower).raft();
@@ -177,4 +179,31 @@ fn follower_keeps_its_data_while_the_others_are_no_quorum() {
     cluster
         .run_until(|cluster| (cluster.node(follower).outbox().installs_begun() > 3).then_some(()));
     assert!(cluster.node(follower).ended().is_ok());
+}
+
+/// Regression: the follower compared the snapshot only with the space that it occupied, and so
+/// ignored every permit.
+#[test]
+fn follower_counts_the_free_space_beside_its_data() {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    let follower = leader % 3 + 1;
+    (0..150).for_each(|number| assert!(put(&mut cluster, leader, number)));
+    check_count(&mut cluster, 150);
+    cluster.isolate(follower);
+    cluster.close_links(follower);
+    let used_bytes = cluster.disk(follower).used_bytes();
+    cluster.disk(follower).set_capacity(Some(used_bytes * 7 / 4));
+    delete(&mut cluster, leader, (0..150).collect());
+    // A snapshot of keys is one file, so a failed attempt leaves the follower no larger.
+    let mut numbers = 0..;
+    while cluster.read(leader, State::current_bytes) < used_bytes {
+        let put = |number| Operation::put(random_key(number), Bytes::new());
+        let puts: Vec<_> = numbers.by_ref().take(500).map(put).collect();
+        cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
+    }
+    (0..60).for_each(|_| assert!(put(&mut cluster, leader, 0)));
+    cluster.reconnect(follower);
+    cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
+    cluster.restart(follower);
+    await_revision(&mut cluster, leader, follower);
 }
