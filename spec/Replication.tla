@@ -35,6 +35,7 @@ CONSTANTS
     MaxDamage,     \* durable entries that become unreadable
     Damages,       \* whether their term is known: a subset of {"known", "unknown"}
     MaxLoss,       \* crashes that lose an unknown amount of durable data
+    MaxDiscard,    \* logs that a node deletes on purpose
     SoundRule,     \* when doubt ends: "never", "barrier", or a weaker rule to refute
     Off            \* the disabled rules
 
@@ -44,14 +45,15 @@ VARIABLES
     own,           \* per node: the disk with the queue applied
     role,
     doubt,         \* the nodes that may have lost votes or acknowledgements
+    gone,          \* per node: a discarded log, of which it remembers the last entry
     won,           \* per term: the elected nodes, in order
     sent, asked, granted, acked,
     commit,        \* per term: the leader's commit index
-    crashes, damages, losses,
+    crashes, damages, losses, discards,
     slip           \* whether an unreadable entry was acknowledged
 
 vars == <<disk, queue, own, role, doubt, won, sent, asked, granted, acked, commit,
-          crashes, damages, losses, slip>>
+          crashes, damages, losses, slip, gone, discards>>
 budget == <<crashes, damages, losses>>
 
 Term == 1..MaxTerm
@@ -115,6 +117,14 @@ DurableIndex(d, q, log) ==
 
 Matched(log, t) == Max({0} \union {i \in 1..Min(Len(log), Len(sent[t])) : SameTerm(log, sent[t], i)})
 
+(* Whether a log whose last entry has this term and index is at least as   *)
+(* up to date as the given log.                                            *)
+Reaches(term, index, log) ==
+    log # <<>> => \/ term > log[Len(log)].t
+                  \/ term = log[Len(log)].t /\ index >= Len(log)
+
+Covers(log, other) == Reaches(IF log = <<>> THEN 0 ELSE log[Len(log)].t, Len(log), other)
+
 -----------------------------------------------------------------------------
 (* A node's messages derive from its disk and its queue. Every step of a   *)
 (* node ends with Become.                                                  *)
@@ -169,6 +179,7 @@ Stand(n) ==
         /\ t > own[n].term /\ MayStand(n, t)
         /\ t > own[n].term + 1 => \E request \in asked : request.t = t - 1
         /\ n \in doubt => ~Holds("no vote in doubt")
+        /\ Covers(own[n].log, gone[n]) \/ ~Holds("no campaign behind a discarded log")
         /\ Write(n, <<HardState(t, n)>>, "candidate")
         /\ UNCHANGED <<doubt, won, sent, commit, budget>>
 
@@ -189,6 +200,8 @@ Vote(n) ==
         /\ request.t = own[n].term => own[n].vote = None /\ role[n] = "follower"
         /\ n \in doubt => ~Holds("no vote in doubt")
         /\ IsUpToDate(request, own[n].log)
+        /\ \/ Reaches(request.last, request.index, gone[n])
+           \/ ~Holds("a discarded log counts in elections")
         /\ Write(n, <<HardState(request.t, request.c)>>, "follower")
         /\ UNCHANGED <<doubt, won, sent, commit, budget>>
 
@@ -370,6 +383,29 @@ BecomeSound(n) ==
     /\ UNCHANGED <<won, sent, commit, budget>>
 
 -----------------------------------------------------------------------------
+(* Discarding the log. One atomic write stores the node's in-memory term,  *)
+(* vote and last entry, and ends the log. The leader's permit is not       *)
+(* modelled, because only liveness needs it.                               *)
+
+Discard(n) ==
+    LET d == [own[n] EXCEPT !.log = <<>>] IN
+    /\ discards < MaxDiscard /\ own[n].log # <<>>
+    /\ discards' = discards + 1
+    /\ gone' = IF Covers(own[n].log, gone[n]) THEN [gone EXCEPT ![n] = own[n].log] ELSE gone
+    /\ Become(n, d, <<>>, d, "follower", n \in doubt)
+    /\ UNCHANGED <<doubt, won, sent, commit, budget>>
+
+(* The node forgets the discarded log once its new log is as up to date.   *)
+Forget(n) ==
+    /\ gone[n] # <<>>
+    /\ IF Holds("a discarded log is forgotten when its successor is durable")
+       THEN Covers(SubSeq(own[n].log, 1, DurableIndex(disk[n], queue[n], own[n].log)), gone[n])
+       ELSE Covers(own[n].log, gone[n])
+    /\ gone' = [gone EXCEPT ![n] = <<>>]
+    /\ UNCHANGED <<disk, queue, own, role, doubt, won, sent, asked, granted, acked, commit,
+                   budget, slip, discards>>
+
+-----------------------------------------------------------------------------
 Init ==
     /\ disk = [n \in Node |-> [term |-> 0, vote |-> None, log |-> <<>>]]
     /\ queue = [n \in Node |-> <<>>]
@@ -382,7 +418,8 @@ Init ==
     /\ granted = {}
     /\ acked = [t \in Term |-> [n \in Node |-> 0]]
     /\ commit = [t \in Term |-> 0]
-    /\ crashes = 0 /\ damages = 0 /\ losses = 0
+    /\ gone = [n \in Node |-> <<>>]
+    /\ crashes = 0 /\ damages = 0 /\ losses = 0 /\ discards = 0
     /\ slip = FALSE
 
 (* Elections and commits conclude as soon as a quorum has replied.         *)
@@ -397,7 +434,10 @@ Acts(n) ==
     \/ Crash(n) \/ Damage(n) \/ RepairEntry(n)
     \/ Lose(n) \/ Bar(n) \/ BecomeSound(n)
 
-Next == Concludes \/ (IsConcluded /\ \E n \in Node : Acts(n))
+Next ==
+    \/ /\ Concludes \/ (IsConcluded /\ \E n \in Node : Acts(n))
+       /\ UNCHANGED <<gone, discards>>
+    \/ IsConcluded /\ \E n \in Node : Discard(n) \/ Forget(n)
 
 Spec == Init /\ [][Next]_vars
 
@@ -417,15 +457,20 @@ VotesAreDurable ==
         \/ d.term > g[1]
         \/ d.term = g[1] /\ d.vote = g[3]
 
-(* Entries acknowledged in a node's current term are on its disk, and so   *)
-(* is that term.                                                           *)
+(* Whether n has discarded entry i of the leader of t, and remembers so.   *)
+Defends(n, t, i) == i <= Len(gone[n]) /\ SameEntry(gone[n][i], sent[t][i])
+
+(* Entries acknowledged in a node's current term are on its disk, unless   *)
+(* it has discarded them, and so is that term.                             *)
 AcksAreDurable ==
     \A t \in Term, n \in Node : LET d == disk[n] IN
         \/ acked[t][n] = 0
         \/ losses > 0
         \/ d.term > t
         \/ /\ d.term = t
-           /\ \A i \in 1..acked[t][n] : i <= Len(d.log) /\ SameEntry(d.log[i], sent[t][i])
+           /\ \A i \in 1..acked[t][n] :
+                \/ i <= Len(d.log) /\ SameEntry(d.log[i], sent[t][i])
+                \/ Defends(n, t, i)
 
 PromisesAreReadable == ~slip
 
@@ -449,16 +494,18 @@ StateMachineSafety ==
 
 Has(n, t, i) == i <= Len(disk[n].log) /\ SameEntry(disk[n].log[i], sent[t][i])
 
-(* A committed entry stays on the disks of a quorum.                       *)
+(* A committed entry stays on the disks of a quorum, or in their memory of *)
+(* a discarded log.                                                        *)
 CommittedIsHeld ==
     \A t \in Term : \A i \in 1..commit[t] :
-        {n \in Node : Has(n, t, i) \/ n \in doubt} \in Quorums
+        {n \in Node : Has(n, t, i) \/ n \in doubt \/ Defends(n, t, i)} \in Quorums
 
 (* A committed entry is readable on a quorum, except for injected          *)
 (* corruption.                                                             *)
 CommittedIsReadable ==
     \A t \in Term : \A i \in 1..commit[t] :
-        LET readable == {n \in Node : n \in doubt \/ (Has(n, t, i) /\ IsRead(disk[n].log[i]))}
+        LET readable == {n \in Node : \/ n \in doubt \/ Defends(n, t, i)
+                                      \/ Has(n, t, i) /\ IsRead(disk[n].log[i])}
         IN  2 * (damages + Cardinality(readable)) > Cardinality(Node)
 
 (* A repair restores the original entry and changes nothing else.          *)

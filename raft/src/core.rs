@@ -5,6 +5,7 @@
 
 mod apply;
 mod check;
+mod discarded;
 mod install;
 mod log;
 mod recover;
@@ -29,6 +30,7 @@ use crate::{
 };
 
 pub(crate) use crate::core::check::is_in_range;
+pub use crate::core::discarded::Discarded;
 pub use crate::core::recover::Stored;
 
 /// The role-independent state of a node.
@@ -48,6 +50,8 @@ pub(crate) struct Core {
     replay: Replay,
     install: Option<Install>,
     recovering: Option<Recovering>,
+    /// The last entry of the log that this node has discarded; the zero ID if there is none.
+    discarded_last: LogId,
     /// True if this node's membership is outdated because a newer membership entry in its log is
     /// unreadable. The node must then not lead or campaign.
     pub(crate) lacks_members: bool,

@@ -176,6 +176,10 @@ impl Follower {
         sent_at: Micros,
     ) {
         core.detect_data_loss(match_index);
+        if match_index > core.log.last_index() && core.is_behind_discarded() {
+            // The leader never probes below the match index. An acknowledgement lowers that index.
+            self.schedule_ack(LogIndex(0));
+        }
         core.commit_to(commit.min(self.committable_index(core)));
         core.heard_heartbeat();
         let observed =

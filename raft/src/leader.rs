@@ -25,7 +25,8 @@ use crate::leader::progress::{Progress, State};
 use crate::leader::reads::Reads;
 use crate::leader::transfer::Transfer;
 use crate::{
-    Batch, Event, Kind, LogId, LogIndex, NodeId, PeerStatus, ProposeError, ReadError, StepDownCause,
+    Batch, Event, Kind, LogId, LogIndex, NodeId, PeerStatus, ProposeError, ReadError, RollCall,
+    StepDownCause,
 };
 
 /// A leader steps down after this many election timeouts without hearing a quorum, or after the
@@ -182,6 +183,22 @@ impl Leader {
     /// Returns the last entry that all peers have acknowledged, or `None` without peers.
     pub(crate) fn replicated_index(&self) -> Option<LogIndex> {
         self.progress.iter().map(|progress| progress.match_index).min()
+    }
+
+    /// See [`Raft::roll_call`](crate::Raft::roll_call).
+    pub(crate) fn roll_call(&mut self, core: &mut Core) -> RollCall {
+        let round = core.begin_round();
+        if !self.is_suspended(core) {
+            self.send_heartbeats(core);
+        }
+        RollCall { term: core.term(), round, last_index: core.log.last_index() }
+    }
+
+    /// See [`Raft::has_answered`](crate::Raft::has_answered).
+    pub(crate) fn has_answered(&self, core: &Core, id: NodeId, call: RollCall) -> bool {
+        let has_replied = self.peer(id).is_some_and(|progress| progress.round >= call.round);
+        call.term == core.term()
+            && (id == core.config.id || (has_replied && core.link_to(id).is_some()))
     }
 
     fn send_heartbeats(&mut self, core: &mut Core) {

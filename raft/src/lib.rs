@@ -88,7 +88,7 @@ mod serialization;
 pub mod simulated;
 mod types;
 
-pub use self::core::Stored;
+pub use self::core::{Discarded, Stored};
 pub use batch::{Batch, Kind};
 pub use config::Config;
 pub use error::*;

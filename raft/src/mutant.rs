@@ -143,4 +143,10 @@ mutants! {
     FixedTimeouts fixed_timeouts
     /// A follower grants a lease that outlasts its own election timeout.
     GrantsAnyLease grants_any_lease
+    /// A node that discards its log forgets its term, its vote and its last entry.
+    DiscardForgetsAll discard_forgets_all
+    /// A node that has discarded its log compares a candidate's log only with its new log.
+    VotesByNewLog votes_by_new_log
+    /// A node that has discarded its log campaigns before its new log has caught up.
+    CampaignsAfterDiscard campaigns_after_discard
 }

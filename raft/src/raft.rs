@@ -15,8 +15,8 @@ use crate::follower::Follower;
 use crate::leader::Leader;
 use crate::{
     Batch, Config, InstallId, Link, LoadId, LogId, LogIndex, Membership, Message, Micros, More,
-    NodeId, ProposeError, ReadError, ReadToken, Ready, RecoverError, Round, SendId, SnapshotMeta,
-    StepError, Stored, Term, TransferError, WriteNumber,
+    NodeId, ProposeError, ReadError, ReadToken, Ready, RecoverError, RollCall, Round, SendId,
+    SnapshotMeta, StepError, Stored, Term, TransferError, WriteNumber,
 };
 
 /// One member of a replicated log. See the [crate documentation](crate) for the contract.
@@ -571,6 +571,13 @@ impl Raft {
         let (leader, core) =
             self.leading().map_err(|leader| TransferError::NotLeader { leader })?;
         leader.transfer(core, target)
+    }
+
+    /// Sends a heartbeat to every peer, so that [`Raft::has_answered`] can tell which peers are
+    /// alive after this call. Returns `None` unless this node is the leader.
+    pub fn roll_call(&mut self) -> Option<RollCall> {
+        let (leader, core) = self.leading().ok()?;
+        Some(leader.roll_call(core))
     }
 
     /// Requests a read index. A read is linearizable once the state machine has applied that index.

@@ -53,6 +53,17 @@ pub struct LogId {
     pub index: LogIndex,
 }
 
+/// A leader's request that every peer answer; see [`Raft::roll_call`](crate::Raft::roll_call).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RollCall {
+    /// The leader's term.
+    pub term: Term,
+    /// The round of the heartbeats. A later call in the same term has a higher one.
+    pub round: Round,
+    /// The leader's last entry at the call.
+    pub last_index: LogIndex,
+}
+
 /// The term and vote, which must survive a crash like the log (paper, figure 2).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -51,7 +51,7 @@ fn preferred_snapshot_replaces_the_log_unless_the_preference_is_withdrawn() {
         let mut world = with_absent(3, &[3], 100);
         world.raft(1).prefer_snapshot_below(LogIndex(5));
         await_order(&mut world, 3);
-        assert!(!world.raft(1).can_spare(NodeId(3)), "node 3 could use the log");
+        assert!(!world.raft(1).needs_snapshot(NodeId(3)), "node 3 could use the log");
         if is_withdrawn {
             world.raft(1).prefer_snapshot_below(LogIndex(0));
             world.tick(1);
@@ -62,15 +62,37 @@ fn preferred_snapshot_replaces_the_log_unless_the_preference_is_withdrawn() {
     }
 }
 
+/// Lets node 1 call the roll, which only the nodes `answering` hear. Returns whether it can then
+/// spare each of the nodes `ids`.
+fn spared<const N: usize>(world: &mut World, answering: &[u64], ids: [u64; N]) -> [bool; N] {
+    let call = world.raft(1).roll_call().expect("node 1 leads");
+    world.ready(1);
+    for id in answering {
+        deliver_all(world, 1, *id);
+        deliver_all(world, *id, 1);
+    }
+    ids.map(|id| world.raft(1).can_spare(NodeId(id), call))
+}
+
 #[test]
 fn two_of_five_voters_can_be_spared_only_while_the_other_three_work() {
     let mut world = with_absent(5, &[4, 5], 0);
-    let spared = |world: &mut World| [2, 4, 5].map(|id| world.raft(1).can_spare(NodeId(id)));
     await_order(&mut world, 4);
     await_order(&mut world, 5);
-    assert_eq!(spared(&mut world), [false, true, true]);
+    assert_eq!(spared(&mut world, &[2, 3, 4, 5], [2, 4, 5]), [false, true, true]);
     world.crash(3, 0, 0);
-    assert_eq!(spared(&mut world), [false, false, false]);
+    assert_eq!(spared(&mut world, &[2, 4, 5], [2, 4, 5]), [false, false, false]);
+}
+
+/// Regression: a follower that had just fallen silent counted until its timeout.
+#[test]
+fn voter_is_spared_only_if_the_others_answer_afterwards() {
+    let mut world = with_absent(3, &[3], 0);
+    await_order(&mut world, 3);
+    assert_eq!(spared(&mut world, &[3], [3]), [false]);
+    assert_eq!(spared(&mut world, &[2], [3]), [true]);
+    world.propose(1).expect("node 1 leads");
+    assert_eq!(spared(&mut world, &[2], [3]), [false], "node 3 may have the uncommitted entry");
 }
 
 /// Returns a cluster in which a connection broke during a snapshot. The leader has then sent node 3

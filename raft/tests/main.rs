@@ -3,6 +3,7 @@
 mod barriers;
 mod catch_up;
 mod degraded;
+mod discard;
 mod explore;
 mod failover;
 mod model;

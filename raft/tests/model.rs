@@ -51,6 +51,7 @@ fn invariants_hold_and_the_cluster_recovers_whatever_happens() {
         ("transfers", counts.transfers),
         ("repairs", counts.repairs),
         ("recoveries", counts.recoveries),
+        ("discards", counts.discards),
     ] {
         assert!(count > seeds / 20, "only {count} {what}");
     }

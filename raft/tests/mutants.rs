@@ -14,7 +14,10 @@ const SEEDS_MAX: u64 = 6_000;
 
 /// Pairs each deliberate bug (mutant) that randomized tests rarely catch with a hand-written test
 /// that catches it.
-const SCRIPTED_CASES: [(Mutant, ScriptedCase); 13] = [
+const SCRIPTED_CASES: [(Mutant, ScriptedCase); 16] = [
+    (Mutant::DiscardForgetsAll, crate::discard::vote_survives_discards),
+    (Mutant::VotesByNewLog, crate::discard::no_leader_lacks_a_discarded_entry),
+    (Mutant::CampaignsAfterDiscard, crate::discard::no_leader_lacks_a_discarded_entry),
     (Mutant::CountsStaleVotes, scripted::delayed_vote_does_not_count_in_the_next_election),
     (Mutant::FixedTimeouts, scripted::leader_outlasts_a_stall_of_all_disks),
     (Mutant::GrantsAnyLease, scripted::lease_is_granted_only_within_the_followers_timeout),

@@ -3,6 +3,7 @@
 use crate::core::Core;
 use crate::core::apply::Replay;
 use crate::core::check::NUMBER_MAX;
+use crate::core::discarded::Discarded;
 use crate::core::log::faulty::Faulty;
 use crate::core::log::terms::TermRuns;
 use crate::core::log::{Log, Memberships};
@@ -45,6 +46,8 @@ pub struct Stored {
     /// Set if this node is recovering because it may have lost votes or acknowledgements. The value
     /// identifies the recovery; see [`Raft::recovery_id`](crate::Raft::recovery_id).
     pub doubt: Option<RecoveryId>,
+    /// Set if this node has deleted an earlier log; see [`Raft::discard`](crate::Raft::discard).
+    pub discarded: Option<Discarded>,
 }
 
 impl Stored {
@@ -106,7 +109,8 @@ impl Stored {
     }
 
     fn term_runs(&self) -> Result<TermRuns, RecoverError> {
-        let largest = self.last_index.0.max(self.log_start.term.0).max(self.hard_state.term.0);
+        let term = self.discarded.unwrap_or_default().newest(self.hard_state).term;
+        let largest = self.last_index.0.max(self.log_start.term.0).max(term.0);
         if self.last_index < self.log_start.index || largest > NUMBER_MAX {
             return Err(RecoverError::Runs("a term or an index is out of range"));
         }
@@ -137,12 +141,15 @@ impl Core {
     pub(crate) fn recover(config: Config, stored: Stored, seed: u64) -> Result<Core, RecoverError> {
         config.validate()?;
         let runs = stored.validate()?;
+        let discarded = stored.discarded.filter(|_| !config.bugs().discard_forgets_all());
+        let discarded = discarded.unwrap_or_default();
+        let hard_state = discarded.newest(stored.hard_state);
         // Take the higher of the stored term and the last entry's term. A crash can leave a
         // received snapshot on disk without the hard state that records its sender's term. This
         // node has cast no vote and acknowledged nothing in that term, so it can enter the term
         // without a vote.
-        let known = stored.hard_state.term.max(runs.last_id().term);
-        let is_behind = known > stored.hard_state.term;
+        let known = hard_state.term.max(runs.last_id().term);
+        let is_behind = known > hard_state.term;
         let snapshot = (stored.snapshot.last.index, stored.snapshot.membership);
         let memberships = Memberships::new(snapshot, stored.memberships);
         let is_alone = memberships.current().elects(&[config.id]);
@@ -166,7 +173,7 @@ impl Core {
             disk_progress_at: 0,
             disk_latency: Latency::default(),
             term: known,
-            vote: stored.hard_state.vote.filter(|_| !is_behind),
+            vote: hard_state.vote.filter(|_| !is_behind),
             vote_reply_due: None,
             links: Vec::new(),
             commit_index: stored.applied,
@@ -175,6 +182,7 @@ impl Core {
             replay: Replay::default(),
             install: None,
             recovering: stored.doubt.map(Recovering::new),
+            discarded_last: discarded.last,
             lacks_members: false,
             credit_bytes: u32::MAX,
             snapshot_below: LogIndex(0),

@@ -13,14 +13,15 @@ impl Core {
     /// exist only in its own log.
     ///
     /// The node must also be fit to lead: its disk works, it is not recovering from data loss, and
-    /// its log has reached `stands_from`. With unreadable entries, it campaigns only as a last
-    /// resort.
+    /// its log has reached `stands_from` and any log that it has discarded. With unreadable
+    /// entries, it campaigns only as a last resort.
     pub(crate) fn may_campaign(&self) -> bool {
         let has_vote = |membership: &Membership| membership.is_voter(self.config.id);
         self.log.memberships.since(self.commit_index).any(has_vote)
             && !self.disk_is_stalled()
             && self.recovering.is_none()
             && self.log.last_index() >= self.config.stands_from
+            && (!self.is_behind_discarded() || self.bugs().campaigns_after_discard())
             && (self.log.faulty().is_empty() || self.is_last_resort())
     }
 
@@ -81,9 +82,12 @@ impl Core {
         is_free && (self.recovering.is_none() || self.bugs().votes_in_doubt())
     }
 
-    /// Whether a log that ends at `last` is at least as up-to-date as this one.
+    /// Whether a log that ends at `last` is at least as up-to-date as this one, and as one that
+    /// this node has discarded.
     fn is_up_to_date(&self, last: LogId) -> bool {
-        last >= self.log.last_id() || self.bugs().votes_for_old_log()
+        let bugs = self.bugs();
+        let own = if bugs.votes_by_new_log() { self.log.last_id() } else { self.promised_id() };
+        last >= own || bugs.votes_for_old_log()
     }
 
     /// Returns true if this node should campaign despite its unreadable entries, because there has

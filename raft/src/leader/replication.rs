@@ -6,7 +6,7 @@ use crate::leader::progress::{Progress, State};
 use crate::leader::window::AppendWindow;
 use crate::{
     AppendOutcome, Batch, Config, Event, LoadId, LogId, LogIndex, Message, Micros, NodeId,
-    PeerReport, Round, SendId, SnapshotMeta, SnapshotOrder, StepError, lease,
+    PeerReport, RollCall, Round, SendId, SnapshotMeta, SnapshotOrder, StepError, lease,
 };
 
 // Inputs to the leader's replication: replies, lost connections, disk reads and snapshot results.
@@ -134,15 +134,19 @@ impl Leader {
         }
     }
 
+    pub(crate) fn needs_snapshot(&self, peer: NodeId) -> bool {
+        let state = self.peer(peer).map(|progress| &progress.state);
+        matches!(state, Some(State::Snapshot { is_shortcut: false, .. }))
+    }
+
     /// See [`Raft::can_spare`](crate::Raft::can_spare).
-    pub(crate) fn can_spare(&self, core: &Core, peer: NodeId) -> bool {
-        let needs_snapshot = |it: &&Progress| {
-            it.id == peer && matches!(it.state, State::Snapshot { is_shortcut: false, .. })
-        };
-        let Some(spared) = self.progress.iter().find(needs_snapshot) else { return false };
-        let needed = spared.match_index.max(core.log.start().index);
-        let (others, membership) = (self.working_members(core, needed), core.log.membership());
-        self.is_ready(core) && membership.elects(&others) && membership.commits(&others)
+    pub(crate) fn can_spare(&self, core: &Core, peer: NodeId, call: RollCall) -> bool {
+        let mut others = self.working_members(core, call.last_index);
+        others.retain(|id| *id != peer && self.has_answered(core, *id, call));
+        let membership = core.log.membership();
+        core.commit_index() >= call.last_index
+            && membership.elects(&others)
+            && membership.commits(&others)
     }
 
     /// See [`Raft::replicates_to_quorum`](crate::Raft::replicates_to_quorum).

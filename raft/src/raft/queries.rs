@@ -3,8 +3,8 @@
 use crate::leader::Leader;
 use crate::raft::{Raft, Role};
 use crate::{
-    Config, LoadId, LogId, LogIndex, Membership, Micros, NodeId, PeerStatus, RecoveryId, RoleKind,
-    Term,
+    Config, Discarded, LoadId, LogId, LogIndex, Membership, Micros, NodeId, PeerStatus, RecoveryId,
+    RoleKind, RollCall, Term,
 };
 
 // Queries about elections and leadership.
@@ -92,11 +92,25 @@ impl Raft {
         self.as_leader().is_some_and(|leader| leader.replicates_to_quorum(&self.core))
     }
 
-    /// Whether this node leads, `peer` cannot catch up without a snapshot, and the other voters are
-    /// a working quorum that has everything `peer` has acknowledged. Peers that need a snapshot never
-    /// count for each other, so any number of them may discard their data at once.
-    pub fn can_spare(&self, peer: NodeId) -> bool {
-        self.as_leader().is_some_and(|leader| leader.can_spare(&self.core, peer))
+    /// Whether this node leads, and `peer` cannot catch up without a snapshot.
+    pub fn needs_snapshot(&self, peer: NodeId) -> bool {
+        self.as_leader().is_some_and(|leader| leader.needs_snapshot(peer))
+    }
+
+    /// Whether this node still leads the term of `call`, and `peer` is connected and has answered a
+    /// heartbeat that was sent at or after the call. This node counts as having answered.
+    pub fn has_answered(&self, peer: NodeId, call: RollCall) -> bool {
+        self.as_leader().is_some_and(|leader| leader.has_answered(&self.core, peer, call))
+    }
+
+    /// Whether the voters other than `peer` that have answered `call` are a working quorum, and
+    /// have committed the log that this leader had at the call. `peer` may then
+    /// [discard](Raft::discard) the log that it had before the call.
+    ///
+    /// Peers that [need a snapshot](Raft::needs_snapshot) never count for each other, so any number
+    /// of them may discard their logs at once.
+    pub fn can_spare(&self, peer: NodeId, call: RollCall) -> bool {
+        self.as_leader().is_some_and(|leader| leader.can_spare(&self.core, peer, call))
     }
 
     // Queries about timing.
@@ -195,6 +209,26 @@ impl Raft {
             || (self.core.bugs().doubt_ends_at_once()
                 && self.recovery_id().is_some()
                 && self.leader().is_some())
+    }
+
+    /// Returns what this node must store durably before it deletes its log and its snapshots. The
+    /// caller must send no further message of this node, and passes the value as
+    /// [`Stored::discarded`](crate::Stored::discarded) at every start until
+    /// [`Raft::can_forget_discarded`]. A recovery ID must be kept too.
+    pub fn discard(&self) -> Discarded {
+        Discarded { hard_state: self.core.hard_state(), last: self.core.promised_id() }
+    }
+
+    /// Whether this node's log is less up to date than one that it has discarded. The node then
+    /// votes, but does not campaign.
+    pub fn is_behind_discarded(&self) -> bool {
+        self.core.is_behind_discarded()
+    }
+
+    /// Whether the log durably holds everything that
+    /// [`Stored::discarded`](crate::Stored::discarded) stands for.
+    pub fn can_forget_discarded(&self) -> bool {
+        self.core.can_forget_discarded()
     }
 
     // Queries about the log.

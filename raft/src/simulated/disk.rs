@@ -12,8 +12,8 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::{
-    Batch, HardState, Kind, LogId, LogIndex, Membership, RecoveryId, SnapshotMeta, Stored, Term,
-    Write, WriteNumber,
+    Batch, Discarded, HardState, Kind, LogId, LogIndex, Membership, RecoveryId, SnapshotMeta,
+    Stored, Term, Write, WriteNumber,
 };
 
 /// One stored entry.
@@ -140,6 +140,10 @@ pub struct Disk {
     pub purged: LogId,
     /// The persisted recovery ID, if the node is recovering from data loss.
     pub recovery_id: Option<RecoveryId>,
+    /// The persisted record of a discarded log, and that log.
+    pub discarded: Option<(Discarded, Image)>,
+    /// The membership that an empty log implies.
+    initial: Membership,
     /// The durable state before the last injected data loss.
     lost: Image,
     newest: WriteNumber,
@@ -147,7 +151,7 @@ pub struct Disk {
 
 impl Disk {
     pub fn new(membership: Membership) -> Disk {
-        let meta = SnapshotMeta { last: LogId::default(), membership };
+        let meta = SnapshotMeta { last: LogId::default(), membership: membership.clone() };
         Disk {
             snapshot: Snapshot { meta, state: 0 },
             durable: Image::default(),
@@ -155,6 +159,8 @@ impl Disk {
             unacknowledged: VecDeque::new(),
             purged: LogId::default(),
             recovery_id: None,
+            discarded: None,
+            initial: membership,
             lost: Image::default(),
             newest: WriteNumber(0),
         }
@@ -181,6 +187,15 @@ impl Disk {
         self.durable.hard_state = HardState { term: last.term, vote: None };
         self.recovery_id = Some(recovery_id);
         self.volatile = self.durable.clone();
+    }
+
+    /// Replaces the log and the snapshot with `record`, as a node does to make room. The node must
+    /// stop at once.
+    pub fn discard(&mut self, record: Discarded) {
+        let earlier = self.discarded.take().filter(|(earlier, _)| earlier.last == record.last);
+        let log = earlier.map_or_else(|| self.volatile.clone(), |(_, log)| log);
+        let (discarded, recovery_id) = (Some((record, log)), self.recovery_id);
+        *self = Disk { discarded, recovery_id, ..Disk::new(self.initial.clone()) };
     }
 
     pub fn write(&mut self, write: Write) {
@@ -267,6 +282,7 @@ impl Disk {
             memberships: self.memberships(),
             faulty: image.damaged.iter().map(|&index| (index, index)).collect(),
             doubt: self.recovery_id,
+            discarded: self.discarded.as_ref().map(|(record, _)| *record),
         }
     }
 

@@ -9,7 +9,10 @@ use std::ops::AddAssign;
 use super::arbitrary_peers;
 use super::random::Random;
 use super::world::World;
-use crate::{Config, Event, LogIndex, Membership, Micros, NodeId, Quorums, Raft, RoleKind, Voters};
+use crate::{
+    Config, Event, LogId, LogIndex, Membership, Micros, NodeId, Quorums, Raft, RoleKind, RollCall,
+    Voters,
+};
 
 /// Coverage counters, which show that a run exercised the interesting cases.
 #[derive(Clone, Copy, Default, Debug)]
@@ -29,6 +32,7 @@ pub struct Counts {
     pub transfers: u64,
     pub repairs: u64,
     pub recoveries: u64,
+    pub discards: u64,
 }
 
 impl AddAssign for Counts {
@@ -48,6 +52,7 @@ impl AddAssign for Counts {
         self.transfers += other.transfers;
         self.repairs += other.repairs;
         self.recoveries += other.recoveries;
+        self.discards += other.discards;
     }
 }
 
@@ -82,6 +87,17 @@ enum Action {
     Transfer,
     Repair,
     Fill,
+    Discard,
+}
+
+/// A follower's request to discard its log, which its leader has yet to permit.
+#[derive(Clone, Copy)]
+struct DiscardRequest {
+    id: u64,
+    /// The follower's last entry when it asked.
+    last: LogId,
+    leader: u64,
+    call: RollCall,
 }
 
 /// The relative frequency of each action, such as a delivery or a crash, in one randomized run.
@@ -107,6 +123,7 @@ struct Model {
     /// Whether simulated crashes may make log entries unreadable.
     damages: bool,
     loses: bool,
+    discards: Vec<DiscardRequest>,
     counts: Counts,
 }
 
@@ -152,8 +169,10 @@ impl Model {
         let nodes = usize::try_from(count).unwrap();
         let mut mix = draw_mix(&mut random, config.lease.is_some());
         mix.extend(loses.then_some((Action::Fill, 2)));
+        mix.extend((!damages && random.chance(50)).then_some((Action::Discard, 30)));
         Model {
             mix,
+            discards: Vec::new(),
             damages,
             loses,
             reorder: random.one_of(&[0, 0, 5, 50]),
@@ -176,6 +195,7 @@ impl Model {
         });
         let action = chosen.expect("weights sum to the total").0;
         self.act(action);
+        self.maybe_discard();
         if self.world.wire.len() > 400 {
             self.world.wire.drain(..200);
         }
@@ -185,6 +205,7 @@ impl Model {
         match action {
             Action::TickAll => self.tick_all(),
             Action::Fill => self.world.is_full = !self.world.is_full,
+            Action::Discard => self.request_discard(),
             Action::Flow => self.flow(),
             Action::Deliver => self.deliver(false),
             Action::Duplicate => self.deliver(true),
@@ -316,6 +337,7 @@ impl Model {
             Action::Sync
             | Action::TickAll
             | Action::Fill
+            | Action::Discard
             | Action::Flow
             | Action::Deliver
             | Action::Drop
@@ -399,6 +421,33 @@ impl Model {
         if self.random.chance(50) {
             self.start(id);
         }
+    }
+
+    /// Lets a follower ask whether it may discard its log. It need not lag, so that discards are
+    /// frequent.
+    fn request_discard(&mut self) {
+        let id = self.pick_node();
+        let Some(follower) = &self.world.node(id).raft else { return };
+        let (last, leader) = (follower.discard().last, follower.leader());
+        let Some(NodeId(leader)) = leader.filter(|leader| leader.0 != id) else { return };
+        let call = self.world.node(leader).raft.as_mut().and_then(Raft::roll_call);
+        self.discards.extend(call.map(|call| DiscardRequest { id, last, leader, call }));
+    }
+
+    /// Lets a follower discard its log if its leader can spare it, and the log has not changed.
+    fn maybe_discard(&mut self) {
+        let raft = |id| self.world.nodes[at(id)].raft.as_ref();
+        self.discards.retain(|it| raft(it.id).is_some_and(|raft| raft.discard().last == it.last));
+        let is_permitted = |it: &&DiscardRequest| {
+            raft(it.leader).is_some_and(|leader| leader.can_spare(NodeId(it.id), it.call))
+        };
+        let Some(&DiscardRequest { id, .. }) = self.discards.iter().find(is_permitted) else {
+            return;
+        };
+        self.discards.clear();
+        self.world.discard(id);
+        self.counts.discards += 1;
+        self.start(id);
     }
 
     /// May corrupt some of the node's newest entries, provided that another node has readable

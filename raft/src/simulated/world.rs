@@ -698,6 +698,15 @@ impl World {
         self.checker.forgets(NodeId(id));
     }
 
+    /// Stops a node, which discards its log and its snapshot.
+    pub fn discard(&mut self, id: u64) {
+        self.print_trace(|| format!("{id} discards its log"));
+        let record = self.raft(id).discard();
+        self.node(id).disk.recovery_id = self.raft(id).recovery_id();
+        self.node(id).disk.discard(record);
+        self.crash(id, 0, 0);
+    }
+
     /// Restores a stopped node from an older copy of its disk that ends before `from`. The node
     /// cannot detect this.
     pub fn restore_old_copy(&mut self, id: u64, from: LogIndex) {
@@ -776,11 +785,15 @@ impl World {
     }
 
     /// Persists whether the node is recovering from data loss, and ends the recovery when possible.
+    /// Also removes the record of a discarded log once it is redundant.
     fn persist_recovery_state(&mut self, id: u64) {
         self.node(id).disk.recovery_id = self.raft(id).recovery_id();
         if !self.is_full && self.raft(id).can_end_recovery() {
             self.node(id).disk.recovery_id = None;
             self.raft(id).end_recovery();
+        }
+        if !self.is_full && self.raft(id).can_forget_discarded() {
+            self.node(id).disk.discarded = None;
         }
     }
 

@@ -42,7 +42,9 @@ impl History {
         if let Some(broken) = self.broken {
             return Err(broken.to_owned());
         }
-        let keepers = members.iter().filter(|facts| facts.kept.begins_with(self.committed));
+        // A member that has discarded an entry defends it in elections, as if it stored the entry.
+        let keeps = |log: Terms| log.begins_with(self.committed);
+        let keepers = members.iter().filter(|facts| keeps(facts.kept) || keeps(facts.discarded));
         if keepers.count() * 2 <= members.len() {
             return Err(format!("no majority stores {:?}, which is committed", self.committed));
         }

@@ -44,6 +44,8 @@ pub(crate) enum Input {
         writes: usize,
         steps: usize,
     },
+    /// The member discards its log, and restarts.
+    Discard,
     /// The connection to a peer breaks and is re-established.
     Reconnect(NodeId),
 }
@@ -60,6 +62,8 @@ pub(crate) struct Facts {
     pub(crate) committed: Terms,
     /// The prefix of the log that survives every crash.
     pub(crate) kept: Terms,
+    /// The log that the member has discarded, while it remembers the last entry of that log.
+    pub(crate) discarded: Terms,
     /// The logs that this member may end up with: its in-memory log, and every log that a crash may
     /// leave. A log is omitted if it is a prefix of one already listed.
     pub(crate) possible: Vec<Terms>,
@@ -103,6 +107,10 @@ impl Member {
                 self.disk.crash(*writes, *steps);
                 self.raft = start(&self.disk, &self.config);
             }
+            Input::Discard => {
+                self.disk.discard(self.raft.discard());
+                self.raft = start(&self.disk, &self.config);
+            }
             Input::Reconnect(peer) => self.raft.peer_up(*peer, LINK),
         }
         self.settle()
@@ -127,6 +135,10 @@ impl Member {
             }
             self.apply(&out.committed);
             assert!(out.loads.is_empty() && out.snapshots.is_empty() && out.reads.is_empty());
+        }
+        assert_eq!(self.raft.recovery_id(), None, "no member loses data");
+        if self.raft.can_forget_discarded() {
+            self.disk.discarded = None;
         }
         self.raft.normalize();
         self.disk.renumber();
@@ -180,6 +192,7 @@ impl Member {
             log,
             committed: log.front(u32::try_from(self.raft.commit_index().0).unwrap()),
             kept,
+            discarded: self.disk.discarded.as_ref().map(|it| Terms::of(&it.1)).unwrap_or_default(),
             possible,
             proposed: entries.iter().filter(|entry| entry.kind == Kind::Normal).count(),
             writes: self.disk.unacknowledged.len(),

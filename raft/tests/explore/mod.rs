@@ -3,7 +3,8 @@
 //! write stream that a crash can leave.
 //!
 //! `RAFT_EXPLORE=2,1,1 cargo test -p holdfast-raft explore::wanted -- --nocapture` checks other
-//! bounds. The numbers are terms, entries other than no-ops, crashes and, optionally, reconnects.
+//! bounds. The numbers are terms, entries other than no-ops, crashes and, optionally, reconnects
+//! and a 1 that allows discards.
 
 #![allow(clippy::unwrap_used, reason = "test code outside #[test] functions")]
 
@@ -22,8 +23,11 @@ use space::Bounds;
 /// The number of states that the model checker visits between two progress lines on standard error.
 const PROGRESS_EVERY: u64 = 1 << 20;
 
-const ONE_TERM: Bounds = Bounds { terms: 1, entries: 1, crashes: 1, reconnects: 0 };
-const TWO_TERMS: Bounds = Bounds { terms: 2, entries: 0, crashes: 1, reconnects: 0 };
+const ONE_TERM: Bounds =
+    Bounds { terms: 1, entries: 1, crashes: 1, reconnects: 0, discards: false };
+const TWO_TERMS: Bounds =
+    Bounds { terms: 2, entries: 0, crashes: 1, reconnects: 0, discards: false };
+const DISCARD: Bounds = Bounds { discards: true, ..TWO_TERMS };
 
 /// Runs the search to completion. If an invariant fails, panics with the shortest known path to the
 /// violation.
@@ -43,8 +47,8 @@ fn explore(mut search: Search) -> Counters {
 
 #[test]
 fn three_members_keep_every_invariant_within_small_bounds() {
-    let counters = explore(Search::new(TWO_TERMS, |_| {}));
-    eprintln!("{TWO_TERMS:?}: {counters:?}");
+    let counters = explore(Search::new(DISCARD, |_| {}));
+    eprintln!("{DISCARD:?}: {counters:?}");
     assert!(counters.states > 100_000, "the search visits too few states");
 }
 
@@ -82,6 +86,9 @@ fn deliberate_bugs_are_found_within_small_bounds() {
         (Mutant::NoClampOnTruncate, two_terms),
         (Mutant::CommitsBeyondMatched, two_terms),
         (Mutant::VotesForOldLog, two_terms),
+        (Mutant::DiscardForgetsAll, Bounds { discards: true, ..ONE_TERM }),
+        (Mutant::VotesByNewLog, DISCARD),
+        (Mutant::CampaignsAfterDiscard, DISCARD),
     ] {
         let search = || explore(Search::new(bounds, |config| config.mutant = Some(mutant)));
         let outcome = std::panic::catch_unwind(search);
@@ -95,6 +102,7 @@ fn wanted_bounds_hold() {
     let mut numbers = wanted.split(',').map(|number| number.parse::<u8>().unwrap());
     let mut next = || numbers.next().unwrap_or(0);
     let (terms, entries) = (u64::from(next()), usize::from(next()));
-    let bounds = Bounds { terms, entries, crashes: next(), reconnects: next() };
+    let bounds =
+        Bounds { terms, entries, crashes: next(), reconnects: next(), discards: next() > 0 };
     eprintln!("{bounds:?}: {:?}", explore(Search::new(bounds, |_| {})));
 }

@@ -26,6 +26,8 @@ pub(crate) struct Bounds {
     pub(crate) crashes: u8,
     /// How many connections may break and reconnect, not counting those of crashed members.
     pub(crate) reconnects: u8,
+    /// Whether a member may discard its log at any time, which counts as a crash.
+    pub(crate) discards: bool,
 }
 
 /// The ID of an interned member state.
@@ -141,7 +143,7 @@ impl Space {
             let sent = member.take(input);
             (member, sent)
         }));
-        let is_crash = matches!(input, Input::Crash { .. });
+        let is_crash = matches!(input, Input::Crash { .. } | Input::Discard);
         let mut sent = [Mail::default(); MEMBERS];
         let next = match result {
             Ok((member, messages)) => {
@@ -182,6 +184,7 @@ impl Space {
         if self.bounds.crashes > 0 {
             let crash = |(writes, steps)| Input::Crash { writes, steps };
             inputs.extend(member.crashes().into_iter().map(crash));
+            inputs.extend(self.bounds.discards.then_some(Input::Discard));
         }
         inputs
     }
@@ -293,7 +296,11 @@ impl Space {
                         Input::Hear { from: names[at_of(from)], message }
                     }
                     Input::Reconnect(peer) => Input::Reconnect(names[at_of(peer)]),
-                    Input::Fire(_) | Input::Propose | Input::Sync(_) | Input::Crash { .. } => input,
+                    Input::Fire(_)
+                    | Input::Propose
+                    | Input::Sync(_)
+                    | Input::Crash { .. }
+                    | Input::Discard => input,
                 };
                 self.run(before, &input).next
             }

@@ -569,6 +569,7 @@ impl MembershipGate {
                     admitted,
                     doubt,
                     is_guarded: true,
+                    discarded: None,
                     is_discarding: false,
                 }))
             }

@@ -96,7 +96,7 @@ impl Freshness {
         if raft.is_leader_ready() {
             self.confirm(raft.commit_index());
         }
-        self.is_log_incomplete |= raft.recovery_id().is_some();
+        self.is_log_incomplete |= raft.recovery_id().is_some() || raft.is_behind_discarded();
         let is_following = !is_leaderless && raft.leader().is_some_and(|it| it != raft.id());
         if self.is_log_incomplete || is_following {
             return Floors { known_from: self.confirmed, decides_from: self.confirmed };

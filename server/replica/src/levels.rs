@@ -55,6 +55,11 @@ impl FeatureLevels {
         self.supported
     }
 
+    /// The highest feature level that is known to be in effect, even if this node lags.
+    pub(crate) fn in_effect(&self) -> u16 {
+        self.reached.max(self.reported)
+    }
+
     /// Records the cluster feature level that a peer reports from its state machine.
     ///
     /// The peer may have just been upgraded. So if this node is the leader, its next `check` tests
@@ -64,7 +69,7 @@ impl FeatureLevels {
         self.next_attempt = Micros(0);
     }
 
-    /// Tells a newly connected peer the feature level in this node's state machine, and the highest
+    /// Tells a peer the feature level in this node's state machine, and the highest
     /// level that this release supports.
     pub(crate) fn announce(
         &self,
@@ -97,6 +102,12 @@ impl FeatureLevels {
                  does not support it"
             );
             self.reached = state;
+            // A peer that needs a snapshot does not see the entry that raised the level.
+            for peer in cx.peers.linked() {
+                if let Some(link) = cx.peers.link_supporting(peer, state) {
+                    self.announce(cx, peer, link);
+                }
+            }
         }
         let may_raise = state < supported && cx.is_running() && cx.raft.is_leader_ready();
         if !may_raise || cx.now < self.next_attempt {

@@ -4,7 +4,8 @@
 use engine::format::TERM_UNKNOWN;
 use engine::{Append, Entry, HardState, Position};
 use raft::{
-    Batch, Kind, LogId, LogIndex, Membership, NodeId, RecoveryId, SnapshotMeta, Stored, Term, Write,
+    Batch, Discarded, Kind, LogId, LogIndex, Membership, NodeId, RecoveryId, SnapshotMeta, Stored,
+    Term, Write,
 };
 use thiserror::Error;
 
@@ -122,6 +123,7 @@ pub fn stored_of(
     recovered: &engine::Recovered,
     snapshot: SnapshotMeta,
     doubt: Option<RecoveryId>,
+    discarded: Option<Discarded>,
 ) -> Result<Stored, StoredError> {
     let hard_state = raft::HardState {
         term: Term(recovered.hard_state.term),
@@ -143,6 +145,7 @@ pub fn stored_of(
         memberships: recovered.marked.iter().map(membership).collect::<Result<_, _>>()?,
         faulty: faulty.collect(),
         doubt,
+        discarded,
     })
 }
 

@@ -249,7 +249,7 @@ pub(crate) fn propose_change(
     let next = if automatic.is_enabled() { keep_removed(current, next) } else { next };
     if let MemberChange::Remove { node } = change {
         check_reachable(cx, &next, cx.raft.id())?;
-        snapshots.check_other_copy(cx, NodeId(node))?;
+        snapshots.check_other_copy(cx, NodeId(node), None)?;
     }
     cx.raft.propose_membership(next).map(drop).map_err(|error| {
         let is_refused = matches!(error, ProposeError::Membership(_));

@@ -14,7 +14,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use engine::bytes_reader::{Malformed, Reader, length_u32};
-use raft::{LogIndex, Membership, NodeId, RecoveryId};
+use raft::{Discarded, HardState, LogId, LogIndex, Membership, NodeId, RecoveryId, Term};
 
 /// A node ID together with its incarnation, a random number that identifies one data directory. A
 /// wiped node gets a new incarnation.
@@ -120,7 +120,11 @@ pub struct LocalMembership {
     /// `false` if the directory predates TLS support, or if the node joined a cluster without TLS.
     /// It becomes `true` once the node requires TLS.
     pub is_guarded: bool,
-    /// Whether the log must be deleted before it is opened. Stored only together with `doubt`.
+    /// What this node remembers of a log that it has discarded, until its new log has caught up.
+    /// Releases before 0.2.0 refuse a record that has it.
+    pub discarded: Option<Discarded>,
+    /// Whether the log must be deleted before it is opened. Stored only together with `doubt` or
+    /// `discarded`.
     pub is_discarding: bool,
 }
 
@@ -130,6 +134,8 @@ impl LocalMembership {
     /// the two formats cannot be confused.
     const VERSION: u32 = 3 << 16;
     const UNGUARDED_VERSION: u32 = 2 << 16;
+    /// The flag in the version field that announces the field `discarded`.
+    const HAS_DISCARDED: u32 = 1;
 
     /// The record of an initial member.
     pub fn initial(founding: InitialMembership) -> LocalMembership {
@@ -138,19 +144,27 @@ impl LocalMembership {
             admitted: LogIndex(0),
             doubt: None,
             is_guarded: true,
+            discarded: None,
             is_discarding: false,
         }
     }
 
     /// Encodes version (u32), admission index (u64), recovery ID (u64, 0 if the node is not
-    /// recovering), the initial membership, and the byte 1 while the node is discarding its data.
+    /// recovering), the initial membership, any discarded log (term, vote, and the last entry's
+    /// term and index; u64 each), and the byte 1 while the node is discarding its data.
     pub fn encode(&self) -> Vec<u8> {
         let version = if self.is_guarded { Self::VERSION } else { Self::UNGUARDED_VERSION };
-        let mut out = version.to_le_bytes().to_vec();
+        let flags = if self.discarded.is_some() { Self::HAS_DISCARDED } else { 0 };
+        let mut out = (version | flags).to_le_bytes().to_vec();
         out.extend_from_slice(&self.admitted.0.to_le_bytes());
         out.extend_from_slice(&self.doubt.map_or(0, |doubt| doubt.0).to_le_bytes());
         self.founding.encode_into(&mut out);
-        out.extend((self.is_discarding && self.doubt.is_some()).then_some(1));
+        if let Some(Discarded { hard_state: HardState { term, vote }, last }) = self.discarded {
+            let numbers = [term.0, vote.map_or(0, |id| id.0), last.term.0, last.index.0];
+            out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+        }
+        let may_discard = self.doubt.is_some() || self.discarded.is_some();
+        out.extend((self.is_discarding && may_discard).then_some(1));
         out
     }
 
@@ -158,7 +172,8 @@ impl LocalMembership {
     pub fn decode(bytes: &[u8]) -> Result<LocalMembership, Malformed> {
         const WHAT: &str = "cluster metadata";
         let mut reader = Reader::new(bytes);
-        let is_guarded = match reader.u32(WHAT)? {
+        let version = reader.u32(WHAT)?;
+        let is_guarded = match version & !Self::HAS_DISCARDED {
             Self::VERSION => true,
             Self::UNGUARDED_VERSION => false,
             _ => {
@@ -170,12 +185,19 @@ impl LocalMembership {
         let admitted = LogIndex(reader.u64(WHAT)?);
         let doubt = Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(RecoveryId);
         let founding = InitialMembership::decode(&mut reader)?;
-        let is_discarding = doubt.is_some() && reader.remaining() == 1;
+        let mut discarded = None;
+        if version & Self::HAS_DISCARDED != 0 {
+            let term = Term(reader.u64(WHAT)?);
+            let vote = Some(reader.u64(WHAT)?).filter(|id| *id != 0).map(NodeId);
+            let last = LogId { term: Term(reader.u64(WHAT)?), index: LogIndex(reader.u64(WHAT)?) };
+            discarded = Some(Discarded { hard_state: HardState { term, vote }, last });
+        }
+        let is_discarding = (doubt.is_some() || discarded.is_some()) && reader.remaining() == 1;
         if is_discarding && reader.u8(WHAT)? != 1 {
             return Err(Malformed { what: WHAT });
         }
         reader.finish(WHAT)?;
-        Ok(LocalMembership { founding, admitted, doubt, is_guarded, is_discarding })
+        Ok(LocalMembership { founding, admitted, doubt, is_guarded, discarded, is_discarding })
     }
 }
 
@@ -371,8 +393,7 @@ mod tests {
         let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let admitted = LogIndex(7);
         let doubt = Some(RecoveryId(9));
-        let record =
-            LocalMembership { founding, admitted, doubt, is_guarded: true, is_discarding: false };
+        let record = LocalMembership { admitted, doubt, ..LocalMembership::initial(founding) };
         let bytes = record.encode();
         assert_eq!(LocalMembership::decode(&bytes), Ok(record.clone()));
         for end in 0..bytes.len() {
@@ -393,8 +414,7 @@ mod tests {
     fn local_membership_has_fixed_bytes() {
         let founding = InitialMembership::new(vec![member(3, 0x0102)]).unwrap();
         let (admitted, doubt) = (LogIndex(7), Some(RecoveryId(9)));
-        let record =
-            LocalMembership { founding, admitted, doubt, is_guarded: true, is_discarding: false };
+        let record = LocalMembership { admitted, doubt, ..LocalMembership::initial(founding) };
         let mut expected = vec![0, 0, 3, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         expected.extend([0; 14]);
@@ -402,6 +422,24 @@ mod tests {
         // Releases without TLS wrote version 2 of the record.
         expected[2] = 2;
         assert_eq!(LocalMembership { is_guarded: false, ..record }.encode(), expected);
+    }
+
+    /// Golden bytes for the format in `docs/internals/state-format.md`.
+    #[test]
+    fn discarded_log_has_fixed_bytes_and_another_version() {
+        let plain = LocalMembership::initial(InitialMembership::new(vec![member(3, 1)]).unwrap());
+        let hard_state = HardState { term: Term(5), vote: Some(NodeId(2)) };
+        let discarded =
+            Some(Discarded { hard_state, last: LogId { term: Term(4), index: LogIndex(9) } });
+        for is_discarding in [false, true] {
+            let record = LocalMembership { discarded, is_discarding, ..plain.clone() };
+            let mut expected =
+                [plain.encode(), [5, 2, 4, 9].map(u64::to_le_bytes).concat()].concat();
+            expected[0] = 1;
+            expected.extend(is_discarding.then_some(1));
+            assert_eq!(record.encode(), expected);
+            assert_eq!(LocalMembership::decode(&expected), Ok(record));
+        }
     }
 
     /// Regression: the decoder accepted unsorted members, so one cluster had many encodings.

@@ -5,15 +5,18 @@
 //! recovery may end. The end is persisted before the node counts toward quorums again, because
 //! peers rely on it even after a crash.
 //!
-//! A node that discards its data to make room for a snapshot first persists its recovery, together
-//! with a flag. Every start with that flag deletes the log before it opens it, so a crash at any
-//! point leaves an empty node that does not vote.
+//! A node that discards its data to make room for a snapshot needs no recovery. It first persists
+//! its term, its vote and its last entry, together with a flag. Every start with that flag deletes
+//! the log before it opens it, so a crash at any point leaves an empty node that keeps its promises.
+//! Release 0.1.6 cannot read that record, so a node that may still be rolled back starts a recovery
+//! instead. See `docs/decisions/0086-discards-and-fresh-checks.md`.
 
 use std::path::Path;
 
 use engine::disk::Disk;
 use engine::{EngineError, Meta, OpenError};
 use raft::{LogIndex, Micros, RecoveryId};
+use state::RELEASE_0_2_LEVEL;
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -29,8 +32,9 @@ pub(crate) struct Recovery {
     record: LocalMembership,
     /// Retry time after the disk was too full to record the end of recovery.
     retry_at: Option<Micros>,
-    /// Whether the next call of [`Recovery::persist`] records that the node discards its data.
-    is_discard_requested: bool,
+    /// Set if the next call of [`Recovery::persist`] records that the node discards its data. The
+    /// value is the cluster's feature level.
+    discard_requested: Option<u16>,
 }
 
 /// Deletes the log and the checkpoints of a directory whose node has decided to discard them, and
@@ -60,7 +64,7 @@ fn recovery_id_of(meta: &Meta) -> RecoveryId {
 
 impl Recovery {
     pub(crate) fn new(record: LocalMembership) -> Recovery {
-        Recovery { record, retry_at: None, is_discard_requested: false }
+        Recovery { record, retry_at: None, discard_requested: None }
     }
 
     /// Index of the membership entry that admitted this node; 0 for initial members.
@@ -68,12 +72,13 @@ impl Recovery {
         self.record.admitted
     }
 
-    /// Decides to discard this node's data.
-    pub(crate) fn request_discard(&mut self) {
-        self.is_discard_requested = true;
+    /// Decides to discard this node's data, in a cluster at the feature level `level`.
+    pub(crate) fn request_discard(&mut self, level: u16) {
+        self.discard_requested = Some(level);
     }
 
-    /// Whether the next start will find an empty log. The replica must then stop.
+    /// Whether the next start will find an empty log. The replica must then stop, and send no more
+    /// Raft messages.
     pub(crate) fn is_discarding(&self) -> bool {
         self.record.is_discarding
     }
@@ -84,8 +89,8 @@ impl Recovery {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
     ) -> Result<(), ReplicaError> {
-        if std::mem::take(&mut self.is_discard_requested) {
-            self.persist_discard(cx)?;
+        if let Some(level) = self.discard_requested.take() {
+            self.persist_discard(cx, level)?;
         }
         if self.record.is_discarding {
             return Ok(());
@@ -97,9 +102,12 @@ impl Recovery {
     fn persist_discard(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
+        level: u16,
     ) -> Result<(), ReplicaError> {
+        let keeps_vote = level >= RELEASE_0_2_LEVEL && cx.raft.recovery_id().is_none();
         let record = LocalMembership {
-            doubt: Some(recovery_id_of(cx.engine.meta())),
+            discarded: keeps_vote.then(|| cx.raft.discard()),
+            doubt: (!keeps_vote).then(|| recovery_id_of(cx.engine.meta())),
             // An empty log implies the initial membership, in which this node must not campaign.
             admitted: self.record.admitted.max(LogIndex(1)),
             is_discarding: true,
@@ -113,8 +121,9 @@ impl Recovery {
                 stored?;
                 self.record = record;
                 tracing::warn!(
-                    "discarding this node's outdated data to make room for a snapshot; the node \
-                     cannot vote until it has caught up; more disk space or memory avoids this"
+                    keeps_vote,
+                    "discarding this node's outdated data to make room for a snapshot; more disk \
+                     space or memory avoids this"
                 );
             }
         }
@@ -142,18 +151,25 @@ impl Recovery {
         Ok(())
     }
 
+    /// Removes the recovery ID and the record of a discarded log, each once it is obsolete.
     fn persist_end(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
     ) -> Result<(), ReplicaError> {
-        if !cx.raft.can_end_recovery() || self.retry_at.is_some_and(|until| cx.now < until) {
+        let ends_recovery = cx.raft.can_end_recovery();
+        let forgets = self.record.discarded.is_some() && cx.raft.can_forget_discarded();
+        if !(ends_recovery || forgets) || self.retry_at.is_some_and(|until| cx.now < until) {
             return Ok(());
         }
-        let record = LocalMembership { doubt: None, ..self.record.clone() };
+        let record = LocalMembership {
+            doubt: self.record.doubt.filter(|_| !ends_recovery),
+            discarded: self.record.discarded.filter(|_| !forgets),
+            ..self.record.clone()
+        };
         // This write blocks, but it is small and happens once per recovery.
         match cx.engine.set_application_meta(record.encode()) {
             Err(EngineError::NoSpace) => {
-                if self.retry_at.is_none() {
+                if ends_recovery && self.retry_at.is_none() {
                     tracing::warn!(
                         "no disk space to record that this node may vote; it cannot vote yet"
                     );
@@ -162,8 +178,10 @@ impl Recovery {
             }
             stored => {
                 stored?;
-                self.record = record;
-                cx.raft.end_recovery();
+                (self.record, self.retry_at) = (record, None);
+                if ends_recovery {
+                    cx.raft.end_recovery();
+                }
             }
         }
         Ok(())

@@ -192,7 +192,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             load_state(loader, recovered, record.founding.membership(), options.tuning.state)?;
         let has_window = load_window(&mut state, &mut engine, window_thread);
         let (applied, last_index) = (snapshot.last, LogIndex(recovered.last.index));
-        let stored = stored_of(recovered, snapshot, record.doubt)?;
+        let stored = stored_of(recovered, snapshot, record.doubt, record.discarded)?;
         let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };
         let mut raft = Raft::recover(raft, stored, options.seed)?;
         raft.restore_commit_index(LogIndex(recovered.committed));

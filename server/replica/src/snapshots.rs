@@ -20,12 +20,14 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Engine, Location, ReadError, ValueRequest};
 use protocol::{ChangePosition, Stat};
-use raft::{Lane, Link, LogIndex, Micros, NodeId, Raft, SendId, SnapshotMeta, SnapshotOrder};
+use raft::{
+    Lane, Link, LogIndex, Micros, NodeId, Raft, RollCall, SendId, SnapshotMeta, SnapshotOrder,
+};
 use state::{Command, State};
 
 use self::backoff::Backoff;
 use self::choice::Choice;
-use self::discard::Discard;
+use self::discard::{Discard, DiscardRequests};
 use self::feed_receiver::FeedReceiver;
 use self::feed_sender::FeedSenders;
 use self::history_copies::HistoryCopies;
@@ -96,6 +98,7 @@ pub(crate) struct SnapshotTransfer {
     /// value that this node lacks. An import causes that: it writes keys with old revisions.
     may_reuse: bool,
     discard: Discard,
+    discard_requests: DiscardRequests,
     /// The largest batch of received values, in bytes, that the local log accepts as one record.
     value_bytes_max: usize,
 }
@@ -119,6 +122,7 @@ impl SnapshotTransfer {
             backoff: Backoff::default(),
             may_reuse: true,
             discard: Discard::default(),
+            discard_requests: DiscardRequests::default(),
             value_bytes_max,
         }
     }
@@ -210,6 +214,7 @@ impl SnapshotTransfer {
             self.history.set_has_feed(self.feed.tick(cx, checkpointer));
             self.history_copies.tick(cx, &mut self.history);
         }
+        self.permit_discards(cx);
         self.history_waiters.answer(cx);
     }
 
@@ -221,13 +226,15 @@ impl SnapshotTransfer {
         self.history_copies.due_compaction(cx).or_else(|| self.feed.due_compaction(cx))
     }
 
-    /// Fails if `node` may have the last copy of the history. Requires: this node is the leader.
+    /// Fails if `node` may have the last copy of the history. With `call`, only the members that
+    /// have answered it count. Requires: this node is the leader.
     pub(crate) fn check_other_copy(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,
         node: NodeId,
+        call: Option<RollCall>,
     ) -> Result<(), protocol::Error> {
-        self.history_copies.check_other_copy(cx, &self.history, node)
+        self.history_copies.check_other_copy(cx, &self.history, node, call)
     }
 
     /// Whether this node is fetching or saving history, and has recently made progress.
@@ -395,7 +402,7 @@ impl SnapshotTransfer {
         self.history.repair_committed(engine);
     }
 
-    /// Permits `peer` to discard its data if the cluster can do without it.
+    /// Handles the request of `peer` to discard its data. A later tick answers it.
     pub(crate) fn handle_discard_request(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -403,10 +410,19 @@ impl SnapshotTransfer {
         link: Link,
     ) {
         self.feed.end_backoff();
-        // If this node has no space for the peer's runs, waiting for another copy would never end.
-        let has_window = self.history.is_saved() && cx.state.read().missing_history().is_none();
-        if has_window && !self.feed.may_fetch(cx) || self.check_other_copy(cx, peer).is_ok() {
-            discard::answer(cx, peer, link);
+        self.discard_requests.open(cx, peer, link);
+    }
+
+    /// Permits the discards of the peers whose data the cluster can do without.
+    fn permit_discards(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        for (peer, link, call) in self.discard_requests.take_spared(cx) {
+            // If this node has no space for the peer's runs, waiting for a copy would never end.
+            let has_window = self.history.is_saved() && cx.state.read().missing_history().is_none();
+            if has_window && !self.feed.may_fetch(cx)
+                || self.check_other_copy(cx, peer, Some(call)).is_ok()
+            {
+                discard::permit(cx, peer, link);
+            }
         }
     }
 

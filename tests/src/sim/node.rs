@@ -534,7 +534,9 @@ impl Node {
         let membership = membership.or_else(|| gate.bootstrap_alone());
         let links = Links::new(gate, address_of(self.id), started_us, links_random);
         let (hard_state, last) = (&opened.recovered.hard_state, opened.recovered.last);
-        ctx.oracle.started(self.id, (hard_state.term, hard_state.vote), last.index);
+        let kept = membership.as_ref().and_then(|it| it.discarded).unwrap_or_default().hard_state;
+        let kept = (kept.term.0, kept.vote.map_or(0, |id| id.0));
+        ctx.oracle.started(self.id, (hard_state.term, hard_state.vote).max(kept), last.index);
         self.process = Some(Process {
             fuse,
             clock: Clock {

@@ -154,9 +154,14 @@ impl Oracle {
     /// term; `spec/README.md` explains why that is safe.
     pub fn rebuilt(&mut self, node: NodeId) {
         self.term_min.remove(&node);
+        self.votes.retain(|(voter, _), _| *voter != node);
+        self.discarded(node);
+    }
+
+    /// Forgets the entries of a node that discarded its log, but holds it to its term and its votes.
+    pub fn discarded(&mut self, node: NodeId) {
         self.acknowledged.remove(&node);
         self.kept.remove(&node);
-        self.votes.retain(|(voter, _), _| *voter != node);
         self.record_lost_disk(node);
     }
 

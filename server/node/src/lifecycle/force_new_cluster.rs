@@ -198,7 +198,7 @@ fn detach(
     let incarnation = rule.mark(u128::from_le_bytes(random()?));
     let founding = InitialMembership::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
     let admitted = LogIndex(at.index);
-    let record = LocalMembership { founding, admitted, doubt: None, ..former };
+    let record = LocalMembership { founding, admitted, doubt: None, discarded: None, ..former };
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     engine::change_meta(disk, dir, |meta| {
         meta.incarnation = incarnation;

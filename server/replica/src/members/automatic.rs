@@ -187,7 +187,7 @@ impl AutomaticChanges {
         let (now, commit) = (cx.now, cx.raft.commit_index());
         let previous = self.waiting.remove(&node);
         let target = previous.map_or(commit, |previous| previous.commit);
-        let has_other_copy = snapshots.check_other_copy(cx, node).is_ok();
+        let has_other_copy = snapshots.check_other_copy(cx, node, None).is_ok();
         let situation = Situation::of(cx.raft, now, target, is_intact, has_other_copy);
         match self.decide(policy, &situation, request) {
             Ok(None) => {}

@@ -302,7 +302,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             PeerMessage::DiscardPermit { snapshot_bytes } => {
                 if self.snapshots.handle_discard_permit(&context!(self), from, snapshot_bytes) {
-                    self.recovery.request_discard();
+                    self.recovery.request_discard(self.levels.in_effect());
                 }
             }
             PeerMessage::SnapshotGone { send } => {

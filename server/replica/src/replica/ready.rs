@@ -29,6 +29,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.values.prefetch_batches(&mut context!(self), &write.batches);
                 self.engine.append(append_of(write));
             }
+            if self.recovery.is_discarding() {
+                // The record of the discard covers no later promise.
+                ready.messages.clear();
+            }
             for envelope in ready.messages.drain(..) {
                 let message = PeerMessage::Raft(envelope.message);
                 self.out.send(envelope.to, envelope.link, envelope.lane, message);

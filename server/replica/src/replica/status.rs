@@ -166,7 +166,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let availability = self.availability();
         let is_loaded = !self.applier.is_replaying()
             && !self.self_check.is_quarantined()
-            && !self.snapshots.is_receiving();
+            && !self.snapshots.is_receiving()
+            && !self.raft.is_behind_discarded();
         // The leader is exempt, so that this check never takes every node out of service.
         let awaits_history = !leads && self.snapshots.awaits_history(&self.state.read(), self.now);
         vec![

@@ -1,18 +1,20 @@
 //! The last resort of a node whose old data leaves no room for the snapshot that it needs: it asks
 //! the leader for permission to discard that data.
 //!
-//! The leader permits this only while the other voters are a working quorum, and another member has
-//! the history, except for runs that the leader has no space for. The node then records that it is
-//! recovering, stops, and starts again with an empty log, as after `member rebuild`; see
-//! [`crate::recovery`].
+//! The leader permits this only once a quorum of other voters has answered after the request and
+//! has committed the leader's log. Another member must have the history, except for runs that the
+//! leader has no space for. The node then records its vote and its last entry, stops, and starts
+//! again with an empty log; see [`crate::recovery`].
 //!
 //! The node may lack disk space or memory. The leader does not answer a request that it denies. A
 //! node that lacks only memory therefore installs the next offered snapshot beyond its limit,
 //! because the cluster may need this node for its quorum.
 
+use std::collections::BTreeMap;
+
 use engine::Engine;
 use engine::disk::Disk;
-use raft::{Lane, Link, Micros, NodeId};
+use raft::{Lane, Link, LogId, Micros, NodeId, RollCall};
 use state::SCALE_LEVEL;
 
 use super::choice::snapshot_bytes;
@@ -29,12 +31,18 @@ const MEMORY_REJECTIONS_MAX: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Discard {
-    /// The leader that was asked, and when its answer is too late.
-    asked: Option<(NodeId, Micros)>,
+    /// The leader that was asked, when its answer is too late, and this node's last entry then.
+    asked: Option<(NodeId, Micros, LogId)>,
     /// Whether the last request was for memory.
     lacks_memory: bool,
     /// The applied index at the last rejection for memory, and the rejections at that index.
     memory_rejections: (u64, u32),
+}
+
+/// On the leader, the requests that wait for the other voters to answer.
+#[derive(Debug, Default)]
+pub(super) struct DiscardRequests {
+    waiting: BTreeMap<NodeId, (Link, RollCall, Micros)>,
 }
 
 impl Discard {
@@ -81,7 +89,7 @@ impl Discard {
         leader: NodeId,
         link: Link,
     ) {
-        self.asked = Some((leader, cx.deadline(PEER_RESPONSE)));
+        self.asked = Some((leader, cx.deadline(PEER_RESPONSE), cx.raft.discard().last));
         cx.out.send(leader, link, Lane::Bulk, PeerMessage::DiscardRequest);
     }
 
@@ -103,9 +111,40 @@ impl Discard {
         from: NodeId,
         bytes: u64,
     ) -> bool {
-        let is_awaited = self.asked.take().is_some_and(|(id, until)| id == from && cx.now < until);
-        let helps = self.lacks_memory || bytes <= bytes_when_empty(cx.engine);
-        is_awaited && cx.raft.leader() == Some(from) && helps
+        // The permit covers no entry that has arrived since the request.
+        let is_awaited = self.asked.take().is_some_and(|(id, until, last)| {
+            id == from && cx.now < until && last == cx.raft.discard().last
+        });
+        is_awaited
+            && cx.raft.leader() == Some(from)
+            && (self.lacks_memory || bytes <= bytes_when_empty(cx.engine))
+    }
+}
+
+impl DiscardRequests {
+    /// Asks all peers to answer, if `peer` needs a snapshot from this node.
+    pub(super) fn open(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        peer: NodeId,
+        link: Link,
+    ) {
+        if cx.raft.needs_snapshot(peer)
+            && cx.state.read().level() >= SCALE_LEVEL
+            && let Some(call) = cx.raft.roll_call()
+        {
+            self.waiting.insert(peer, (link, call, cx.deadline(PEER_RESPONSE)));
+        }
+    }
+
+    /// Removes and returns the requests of the peers whose log the other voters can do without.
+    pub(super) fn take_spared(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+    ) -> Vec<(NodeId, Link, RollCall)> {
+        self.waiting.retain(|_, (_, _, until)| cx.now < *until);
+        let spared = self.waiting.extract_if(.., |peer, it| cx.raft.can_spare(*peer, it.1));
+        spared.map(|(peer, (link, call, _))| (peer, link, call)).collect()
     }
 }
 
@@ -114,13 +153,10 @@ fn link_for_request(cx: &Context<'_, impl Disk, impl Outbox>, leader: NodeId) ->
     cx.peers.link_supporting(leader, SCALE_LEVEL).filter(|_| cx.raft.last_index().0 > 0)
 }
 
-/// Permits `peer` to discard its data if the other voters can do without its log.
-pub(super) fn answer(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
-    let state = cx.state.read();
-    if cx.raft.can_spare(peer) && state.level() >= SCALE_LEVEL {
-        let permit = PeerMessage::DiscardPermit { snapshot_bytes: snapshot_bytes(&state) };
-        cx.out.send(peer, link, Lane::Urgent, permit);
-    }
+/// Permits `peer` to discard its data.
+pub(super) fn permit(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
+    let permit = PeerMessage::DiscardPermit { snapshot_bytes: snapshot_bytes(&cx.state.read()) };
+    cx.out.send(peer, link, Lane::Urgent, permit);
 }
 
 /// Returns how much of a snapshot fits into the space that this node now occupies, and the free

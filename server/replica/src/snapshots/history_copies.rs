@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use engine::disk::Disk;
 use protocol::{Error, ErrorCode, Stat};
-use raft::{Link, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft, RoleKind, Term};
+use raft::{Link, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft, RoleKind, RollCall, Term};
 use state::{Command, HistoryPart, SCALE_LEVEL, State};
 
 use super::history_receiver::{EmptyFetch, HistoryReceiver, compaction_advice};
@@ -162,20 +162,22 @@ impl HistoryCopies {
         })
     }
 
-    /// Fails unless a member other than `node` has stored the whole history. Requires: this node is
-    /// the leader.
+    /// Fails unless a member other than `node` has stored the whole history, and has answered any
+    /// `call`. Requires: this node is the leader.
     pub(super) fn check_other_copy(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,
         own: &HistoryReceiver,
         node: NodeId,
+        call: Option<RollCall>,
     ) -> Result<(), Error> {
         let (state, membership) = (cx.state.read(), cx.raft.membership());
         // A voter that a joint membership removes does not count.
         let mut others = membership.voters.ids.iter().chain(&membership.learners);
         let is_copy = |id: &NodeId| {
             let is_current = *id == cx.raft.id() || self.current(cx, *id).is_some();
-            *id != node && is_current && self.is_stored(cx.raft, &state, own, *id)
+            let is_up = call.is_none_or(|call| cx.raft.has_answered(*id, call));
+            *id != node && is_current && is_up && self.is_stored(cx.raft, &state, own, *id)
         };
         if state.level() < SCALE_LEVEL || others.any(is_copy) {
             return Ok(());

@@ -6,10 +6,13 @@ use std::path::Path;
 use bytes::Bytes;
 use engine::OpenError;
 use engine::disk::simulated::OpKind;
+use protocol::Operation;
+use raft::Discarded;
 use replica::membership::LocalMembership;
+use replica::peer_message::PeerMessage;
 use replica::simulated::Recorder;
-use replica::{ReplicaError, finish_discard};
-use state::{Command, Operation, State, encode_operations};
+use replica::{Input, ReplicaError, finish_discard};
+use state::{Command, RELEASE_0_2_LEVEL, State, encode_operations};
 
 use crate::capacity::random_key;
 use crate::cluster::Cluster;
@@ -20,7 +23,10 @@ const KEYS: u64 = 300;
 /// Fills half of each disk, and isolates a follower while the first `changed` keys are overwritten
 /// until it needs a snapshot. Returns the cluster, the leader and the follower.
 fn with_half_full_follower(changed: u64) -> (Cluster, u64, u64) {
-    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    leave_half_full(Cluster::led_with_short_logs(), changed)
+}
+
+fn leave_half_full((mut cluster, leader): (Cluster, u64), changed: u64) -> (Cluster, u64, u64) {
     let follower = leader % 3 + 1;
     cluster.disk(follower).set_capacity(Some(24 << 20));
     (0..KEYS).for_each(|number| assert!(put(&mut cluster, leader, number)));
@@ -41,6 +47,11 @@ fn with_half_full_follower(changed: u64) -> (Cluster, u64, u64) {
 fn await_revision(cluster: &mut Cluster, leader: u64, follower: u64) {
     let revision = cluster.read(leader, State::revision);
     cluster.await_state(follower, |state| state.revision() == revision);
+}
+
+fn record(cluster: &mut Cluster, node: u64) -> LocalMembership {
+    let stored = &cluster.node(node).engine().meta().application;
+    LocalMembership::decode(stored).expect("the record is valid")
 }
 
 fn assert_values_are_readable(cluster: &mut Cluster, node: u64) {
@@ -75,14 +86,19 @@ fn half_full_follower_reuses_its_unchanged_values() {
     assert_values_are_readable(&mut cluster, follower);
 }
 
+/// Release 0.1.6 must be able to open the directory, and would vote with the empty log.
 #[test]
-fn follower_without_room_stops_voting_and_then_discards_its_data() {
-    let (mut cluster, leader, follower) = with_half_full_follower(KEYS);
+fn follower_that_may_be_rolled_back_gives_up_its_vote_with_its_data() {
+    let cluster = Cluster::led_with(|settings| {
+        settings.checkpoint_interval_bytes = 1 << 20;
+        settings.tuning.level_max = RELEASE_0_2_LEVEL - 1;
+    });
+    let (mut cluster, leader, follower) = leave_half_full(cluster, KEYS);
     cluster.reconnect(follower);
     cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
     assert!(matches!(cluster.node(follower).ended(), Err(ReplicaError::Discarding)));
-    let stored = LocalMembership::decode(&cluster.node(follower).engine().meta().application);
-    assert!(stored.is_ok_and(|record| record.doubt.is_some() && record.is_discarding));
+    let stored = record(&mut cluster, follower);
+    assert!(stored.doubt.is_some() && stored.is_discarding && stored.discarded.is_none());
     assert_eq!(cluster.read(follower, State::keys) as u64, KEYS);
 
     cluster.restart(follower);
@@ -96,27 +112,65 @@ fn follower_without_room_stops_voting_and_then_discards_its_data() {
     assert_values_are_readable(&mut cluster, follower);
 }
 
-/// Returns a cluster whose follower has decided to discard its data and has lost power, and that
-/// follower.
-fn with_discarding_follower() -> (Cluster, u64) {
+/// Returns a cluster whose follower has decided to discard its data and has lost power, that
+/// follower, and what it has promised.
+fn with_discarding_follower() -> (Cluster, u64, Discarded) {
     let (mut cluster, _, follower) = with_half_full_follower(KEYS);
     cluster.reconnect(follower);
     cluster.run_until(|cluster| cluster.node(follower).ended().err());
     assert!(!cluster.node(follower).takes_part());
+    let promised = cluster.node(follower).raft().discard();
+    assert!(promised.last.index.0 >= KEYS);
     cluster.crash(follower);
-    (cluster, follower)
+    (cluster, follower, promised)
 }
 
-fn assert_starts_empty_and_in_doubt(cluster: &mut Cluster, node: u64) {
+/// Regression: the follower gave up its vote with its data, and could not get it back without the
+/// third node. Two healthy voters then served nothing.
+#[test]
+fn cluster_serves_if_the_third_node_fails_during_a_discard() {
+    for leader_restarts in [false, true] {
+        let (mut cluster, follower, _) = with_discarding_follower();
+        let leader = cluster.leader();
+        cluster.crash(6 - leader - follower);
+        cluster.start(follower, Recorder::default());
+        cluster.reconnect(follower);
+        if leader_restarts {
+            cluster.restart(leader);
+        }
+        await_revision(&mut cluster, leader, follower);
+        assert_eq!(cluster.leader(), leader);
+        assert!(put(&mut cluster, leader, 0));
+        cluster.run_until(|cluster| record(cluster, follower).discarded.is_none().then_some(()));
+        cluster.restart(follower);
+        cluster.isolate(follower);
+        assert_values_are_readable(&mut cluster, follower);
+    }
+}
+
+/// Regression: the leader counted the third node until its timeout.
+#[test]
+fn discard_is_permitted_only_if_the_third_node_answers_after_the_request() {
+    let (mut cluster, leader, follower) = with_half_full_follower(KEYS);
+    cluster.reconnect(follower);
+    let is_request =
+        |input: &Input| matches!(input, Input::Peer { message: PeerMessage::DiscardRequest, .. });
+    cluster.run_until(|cluster| cluster.inputs(leader).iter().any(is_request).then_some(()));
+    cluster.isolate(6 - leader - follower);
+    cluster.advance(2_000);
+    assert!(cluster.node(follower).ended().is_ok());
+}
+
+fn assert_starts_empty(cluster: &mut Cluster, node: u64, promised: Discarded) {
     cluster.start(node, Recorder::default());
     let raft = cluster.node(node).raft();
-    assert!(raft.recovery_id().is_some() && raft.last_index().0 == 0);
+    assert_eq!((raft.discard(), raft.recovery_id(), raft.last_index().0), (promised, None, 0));
     cluster.crash(node);
 }
 
 #[test]
-fn power_failure_at_any_step_of_a_discard_leaves_an_empty_node_in_doubt() {
-    let (mut cluster, follower) = with_discarding_follower();
+fn power_failure_at_any_step_of_a_discard_leaves_an_empty_node_that_keeps_its_promises() {
+    let (mut cluster, follower, promised) = with_discarding_follower();
     let disk = cluster.disk(follower).clone();
     let (image, mut crashes) = (disk.snapshot(), 0);
     for kind in [OpKind::Remove, OpKind::Write, OpKind::Sync, OpKind::Rename, OpKind::SyncDir] {
@@ -128,7 +182,7 @@ fn power_failure_at_any_step_of_a_discard_leaves_an_empty_node_in_doubt() {
             disk.clear_pending_faults();
             disk.reseed(skip);
             disk.crash();
-            assert_starts_empty_and_in_doubt(&mut cluster, follower);
+            assert_starts_empty(&mut cluster, follower, promised);
             if is_finished {
                 break;
             }
@@ -142,9 +196,9 @@ fn power_failure_at_any_step_of_a_discard_leaves_an_empty_node_in_doubt() {
 /// start.
 #[test]
 fn discard_needs_no_free_space() {
-    let (mut cluster, follower) = with_discarding_follower();
+    let (mut cluster, follower, promised) = with_discarding_follower();
     cluster.disk(follower).set_capacity(Some(cluster.disk(follower).used_bytes()));
-    assert_starts_empty_and_in_doubt(&mut cluster, follower);
+    assert_starts_empty(&mut cluster, follower, promised);
 }
 
 /// Regression: the full members had dropped their runs, so the leader never let the follower
@@ -167,8 +221,6 @@ fn follower_installs_the_largest_state_that_equal_disks_accept() {
     cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
     cluster.restart(follower);
     await_revision(&mut cluster, leader, follower);
-    cluster
-        .run_until(|cluster| cluster.node(follower).raft().recovery_id().is_none().then_some(()));
 }
 
 #[test]
@@ -197,7 +249,7 @@ fn follower_counts_the_free_space_beside_its_data() {
     // A snapshot of keys is one file, so a failed attempt leaves the follower no larger.
     let mut numbers = 0..;
     while cluster.read(leader, State::current_bytes) < used_bytes {
-        let put = |number| Operation::put(random_key(number), Bytes::new());
+        let put = |number| Operation::put(random_key(number), "");
         let puts: Vec<_> = numbers.by_ref().take(500).map(put).collect();
         cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
     }

@@ -11,7 +11,7 @@ use ctl::shell;
 use engine::disk::offline::OfflineDisk;
 use engine::disk::open::{Backend, open_disk};
 use engine::{DirLock, InspectLock, Meta};
-use raft::{LogIndex, RecoveryId};
+use raft::{LogId, LogIndex, RecoveryId};
 use replica::membership::LocalMembership;
 use serde_json::json;
 use support::random::random;
@@ -114,7 +114,7 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     let kept = preserve(args)?;
     change(&args.dir, &lock, |meta, charter| {
         meta.log_id = log_id;
-        charter.doubt = Some(RecoveryId(doubt));
+        (charter.doubt, charter.discarded) = (Some(RecoveryId(doubt)), None);
         // Record that this node joined a cluster that already had log entries. The node then never
         // leads with an empty log, even after `force-vote`.
         charter.admitted = charter.admitted.max(LogIndex(1));
@@ -191,7 +191,9 @@ pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
     args.owner.act_as_owner(&args.dir)?;
     let mut was_recovering = false;
     change(&args.dir, &lock(&args.dir)?, |_, charter| {
-        was_recovering = charter.doubt.take().is_some();
+        // A node that has discarded its log refuses the candidates that lack its last entry.
+        let last = charter.discarded.as_mut().map(|discarded| std::mem::take(&mut discarded.last));
+        was_recovering = charter.doubt.take().is_some() || last > Some(LogId::default());
     })?;
     let done = if was_recovering {
         "start the node: it can now vote"

@@ -25,19 +25,21 @@ impl Node {
     pub(super) fn finish_discard(&mut self, fuse: &Fuse, ctx: &mut Context) -> Result<(), Exit> {
         let record = self.durable_membership();
         self.has_discarded &= record.as_ref().is_some_and(|record| record.doubt.is_some());
-        if !record.is_some_and(|record| record.is_discarding) {
-            return Ok(());
-        }
+        let Some(record) = record.filter(|record| record.is_discarding) else { return Ok(()) };
         ctx.counters.discards += 1;
         self.has_discarded = true;
-        ctx.oracle.rebuilt(self.id);
+        if record.doubt.is_some() {
+            ctx.oracle.rebuilt(self.id);
+        } else {
+            ctx.oracle.discarded(self.id);
+        }
         let disk = || Ok::<_, OpenError>(Power::new(&self.disk, fuse.clone()));
         replica::finish_discard(disk, Path::new(DIRECTORY), self.random.next_u128())
             .map_err(|error| exit_of(fuse, &error))
     }
 
-    /// Whether the node has discarded its data for a snapshot, and counts toward no quorum until it
-    /// has recovered.
+    /// Whether the node is about to discard its data for a snapshot, or has given up its vote with
+    /// that data and has not recovered yet.
     pub fn has_given_up_data(&self) -> bool {
         let is_recovering = |it: &LocalMembership| self.has_discarded && it.doubt.is_some();
         self.replica().is_some_and(|it| matches!(it.ended(), Err(ReplicaError::Discarding)))
