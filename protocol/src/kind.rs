@@ -14,6 +14,8 @@ pub const CHANGE_MEMBERS: u8 = 0x05;
 pub const TRANSFER: u8 = 0x06;
 /// Requests the node's metrics.
 pub const FIGURES: u8 = 0x07;
+/// Asks the leader which members and links work now.
+pub const SURVEY: u8 = 0x08;
 /// Writes a key.
 pub const PUT: u8 = 0x10;
 /// Deletes a key.
@@ -116,7 +118,7 @@ pub const MEMBER_LIST: u8 = 0x84;
 pub const CHANGING_MEMBERS: u8 = 0x85;
 /// Answers [`TRANSFER`].
 pub const TRANSFERRING: u8 = 0x86;
-/// Answers [`FIGURES`] with the node's metrics.
+/// Answers [`FIGURES`] with the node's metrics, and [`SURVEY`].
 pub const FIGURE_LIST: u8 = 0x87;
 /// Answers [`PUT`].
 pub const PUT_DONE: u8 = 0x90;

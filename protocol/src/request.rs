@@ -132,6 +132,9 @@ pub enum Request {
     },
     /// Requests the receiving node's metrics, as [`Response::Figures`](crate::Response::Figures).
     Figures,
+    /// Asks the leader to test every member and the links between them. It replies with the
+    /// statistics about members, as [`Response::Figures`](crate::Response::Figures).
+    Survey,
     /// Compacts the history, discarding all revisions below `revision`. Idempotent.
     Compact {
         /// The oldest revision to keep.
@@ -339,6 +342,7 @@ impl Request {
             Request::Get { .. } => kind::GET,
             Request::Range { .. } => kind::RANGE,
             Request::Figures => kind::FIGURES,
+            Request::Survey => kind::SURVEY,
             Request::Compact { .. } => kind::COMPACT,
             Request::JumpAhead { .. } => kind::JUMP_AHEAD,
             Request::GetAt { .. } => kind::GET_AT,
@@ -376,6 +380,7 @@ impl Request {
             | kind::READERS
             | kind::LOCK_CLAIM
             | kind::LOCKS => 3,
+            kind::SURVEY => 11,
             _ => 1,
         }
     }
@@ -395,6 +400,7 @@ impl Request {
             Request::Ping
             | Request::Status
             | Request::Members
+            | Request::Survey
             | Request::ChangeMembers(_)
             | Request::Transfer { .. }
             | Request::Get { .. }
@@ -433,6 +439,7 @@ impl Request {
             Request::Ping
             | Request::Status
             | Request::Members
+            | Request::Survey
             | Request::ChangeMembers(_)
             | Request::Transfer { .. }
             | Request::Get { .. }
@@ -491,6 +498,7 @@ impl Request {
             Request::Ping
             | Request::Status
             | Request::Members
+            | Request::Survey
             | Request::ChangeMembers(_)
             | Request::Transfer { .. }
             | Request::JumpAhead { .. }
@@ -545,7 +553,11 @@ impl Request {
 
     fn encode_body(&self, out: &mut BytesMut) {
         match self {
-            Request::Ping | Request::Status | Request::Members | Request::Figures => {}
+            Request::Ping
+            | Request::Status
+            | Request::Members
+            | Request::Figures
+            | Request::Survey => {}
             Request::ChangeMembers(change) => change.encode_body(out),
             Request::Transfer { node } => put_optional(out, *node, BytesMut::put_u64_le),
             Request::Put { origin, key, value } => encode_put_body(*origin, key, value, out),
@@ -647,6 +659,7 @@ impl Request {
             kind::PING => Ok(Request::Ping),
             kind::STATUS => Ok(Request::Status),
             kind::MEMBERS => Ok(Request::Members),
+            kind::SURVEY => Ok(Request::Survey),
             kind::CHANGE_MEMBERS => MemberChange::read(reader).map(Request::ChangeMembers),
             kind::TRANSFER => Ok(Request::Transfer {
                 node: reader.optional("node", |reader| reader.u64("node"))?,

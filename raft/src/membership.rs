@@ -216,7 +216,7 @@ impl Membership {
     }
 
     /// Whether `members` include a commit quorum.
-    pub(crate) fn commits(&self, members: &[NodeId]) -> bool {
+    pub fn commits(&self, members: &[NodeId]) -> bool {
         self.halves().all(|half| half.reached(half.quorums.commit, &|id| members.contains(&id)))
     }
 }

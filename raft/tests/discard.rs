@@ -1,4 +1,5 @@
-//! A member that has discarded its log for a snapshot keeps its promises, and its place in quorums.
+//! A member that has discarded its log for a snapshot keeps its promises and its place in quorums
+//! (rule A11).
 
 use raft::simulated::messages::{granted, sent_messages, step, terms};
 use raft::simulated::world::World;

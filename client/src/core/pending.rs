@@ -126,6 +126,7 @@ impl Pending {
             Request::Ping
             | Request::Status
             | Request::Members
+            | Request::Survey
             | Request::Get { .. }
             | Request::Range { .. }
             | Request::Figures

@@ -437,7 +437,10 @@ impl State {
                     waiters: lock.map_or(0, |lock| u32::try_from(lock.queue.len()).unwrap()),
                 })
             }
-            Request::Members | Request::ChangeMembers(_) | Request::Transfer { .. } => {
+            Request::Members
+            | Request::Survey
+            | Request::ChangeMembers(_)
+            | Request::Transfer { .. } => {
                 Some(refusal(ErrorCode::BadRequest, "the fake node does not support membership"))
             }
             Request::Watch(watch) => {

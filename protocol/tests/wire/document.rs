@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 91] = [
+pub(crate) const KINDS: [(u8, &str); 92] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -58,6 +58,7 @@ pub(crate) const KINDS: [(u8, &str); 91] = [
     (kind::CHANGE_MEMBERS, "ChangeMembers"),
     (kind::TRANSFER, "Transfer"),
     (kind::FIGURES, "Figures"),
+    (kind::SURVEY, "Survey"),
     (kind::MEMBER_LIST, "MemberList"),
     (kind::CHANGING_MEMBERS, "ChangingMembers"),
     (kind::TRANSFERRING, "Transferring"),

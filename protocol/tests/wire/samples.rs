@@ -380,6 +380,7 @@ fn membership_requests() -> Vec<(&'static str, Request)> {
     let change = |change| Request::ChangeMembers(change);
     vec![
         ("members", Request::Members),
+        ("survey", Request::Survey),
         ("member_add", change(MemberChange::Add { node: 4, votes: true })),
         ("member_promote", change(MemberChange::Promote { node: 4 })),
         ("member_remove", change(MemberChange::Remove { node: 2 })),

@@ -217,6 +217,8 @@ pub enum MembersRequest {
     ChangeViaLeader(MemberChange),
     /// Transfers leadership, to the given node if there is one.
     Transfer(Option<u64>),
+    /// Reports which members and links work, according to answers that are newer than the request.
+    Survey,
 }
 
 /// A command to append to the log.

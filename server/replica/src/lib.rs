@@ -71,6 +71,7 @@ pub mod simulated;
 mod snapshots;
 mod space;
 mod staleness;
+mod survey;
 #[cfg(test)]
 mod testing;
 mod timing;

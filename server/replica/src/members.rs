@@ -4,6 +4,8 @@
 //! A node joins as a learner. It is promoted to voter automatically once it has caught up, so that
 //! the change does not stall commits.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::{ErrorCode, MemberChange, MemberRole, MemberStatus, Members, Response};
@@ -17,12 +19,13 @@ use support::quorum::{Election, Shortfall};
 use self::changes::{keep_removed, next_membership, waiting};
 use crate::context::Context;
 use crate::error::ReplicaError;
-use crate::input::{Answer, MembersRequest, Outbox};
+use crate::input::Outbox;
 use crate::membership::{KnownNodes, Member, MemberTable};
 use crate::peers::Peers;
 use crate::report::MemberReport;
 use crate::sessions::Deadlines;
 use crate::snapshots::SnapshotTransfer;
+use crate::survey::Survey;
 use crate::timing::PEER_RESPONSE;
 
 mod automatic;
@@ -34,6 +37,13 @@ pub use self::automatic::MemberPolicy;
 pub(crate) use self::automatic::{AutomaticChanges, awaits_promotion};
 pub(crate) use self::placement::Placement;
 pub(crate) use self::promotion::Promoter;
+
+/// The node that a change gives a new role.
+#[derive(Clone, Copy, Debug)]
+enum Chosen {
+    Voter(NodeId),
+    Leader(NodeId),
+}
 
 /// Publishes the membership at the applied `index` to the peer transport. Returns whether this node
 /// has been removed.
@@ -104,29 +114,6 @@ pub(crate) fn check_corrupt_entries(cx: &mut Context<'_, impl Disk, impl Outbox>
     raft.set_lacks_members(lacks_members);
 }
 
-/// Serves an operator's request on the leader, and returns the reply.
-pub(crate) fn handle_request(
-    cx: &mut Context<'_, impl Disk, impl Outbox>,
-    request: MembersRequest,
-    nodes: &KnownNodes,
-    deadlines: &Deadlines,
-    automatic: &AutomaticChanges,
-    snapshots: &SnapshotTransfer,
-) -> Answer {
-    let answer = match request {
-        _ if cx.raft.role() != RoleKind::Leader => Err(cx.not_leader()),
-        MembersRequest::List | MembersRequest::ListViaLeader => {
-            Ok(Response::Members(Box::new(list(cx, nodes))))
-        }
-        MembersRequest::Change(change) | MembersRequest::ChangeViaLeader(change) => {
-            propose_change(cx, change, nodes, automatic, snapshots)
-                .map(|()| Response::ChangingMembers)
-        }
-        MembersRequest::Transfer(node) => transfer_leadership(cx, node, deadlines),
-    };
-    answer.map_or_else(Answer::Error, |reply| Answer::Reply(Box::new(reply)))
-}
-
 /// The members, with their roles and replication status as the leader sees them.
 pub(crate) fn list(cx: &Context<'_, impl Disk, impl Outbox>, nodes: &KnownNodes) -> Members {
     let membership = cx.raft.membership();
@@ -193,7 +180,8 @@ fn disconnect(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: 
     cx.raft.peer_lost(peer, link);
 }
 
-fn transfer_leadership(
+/// Starts the transfer that an operator has requested. Requires: this node is the leader.
+pub(crate) fn transfer_leadership(
     cx: &mut Context<'_, impl Disk, impl Outbox>,
     node: Option<u64>,
     deadlines: &Deadlines,
@@ -232,26 +220,33 @@ fn transfer_leadership(
     }
 }
 
-/// Proposes a membership change. Requires: this node is the leader.
+/// Proposes a membership change. A removal needs a `survey`, and is pending until that confirms the
+/// remaining members. Requires: this node is the leader.
 pub(crate) fn propose_change(
     cx: &mut Context<'_, impl Disk, impl Outbox>,
-    change: MemberChange,
+    (change, survey): (MemberChange, Option<Survey>),
     nodes: &KnownNodes,
     automatic: &AutomaticChanges,
     snapshots: &SnapshotTransfer,
-) -> Result<(), protocol::Error> {
+) -> Result<Poll<()>, protocol::Error> {
     let current = cx.raft.membership();
     let table = member_table(current, cx.raft.last_index())
         .map_err(|error| protocol::Error::not_done(ErrorCode::Internal, error.to_string()))?;
     let next = next_membership(current, &table, change, nodes);
     let next = next.map_err(|why| protocol::Error::not_done(ErrorCode::BadRequest, why))?;
-    let Some(next) = next else { return Ok(()) };
+    let Some(next) = next else { return Ok(Poll::Ready(())) };
     let next = if automatic.is_enabled() { keep_removed(current, next) } else { next };
     if let MemberChange::Remove { node } = change {
-        check_reachable(cx, &next, cx.raft.id())?;
+        let Some(survey) = survey else { return Ok(Poll::Pending) };
+        let quorum = confirm_quorum(cx, &next.voters, None, survey)?;
         snapshots.check_other_copy(cx, NodeId(node), None)?;
+        let copy = snapshots.check_other_copy(cx, NodeId(node), Some(survey.call));
+        if quorum.is_pending() || (copy.is_err() && !survey.is_over(cx)) {
+            return Ok(Poll::Pending);
+        }
+        copy?;
     }
-    cx.raft.propose_membership(next).map(drop).map_err(|error| {
+    cx.raft.propose_membership(next).map(|_| Poll::Ready(())).map_err(|error| {
         let is_refused = matches!(error, ProposeError::Membership(_));
         let code = if is_refused { ErrorCode::BadRequest } else { ErrorCode::Unavailable };
         protocol::Error::not_done(code, error.to_string())
@@ -281,39 +276,66 @@ pub(crate) fn roles(membership: &Membership) -> Vec<(NodeId, MemberRole)> {
     membership.members().into_iter().map(|id| (id, role_of(membership, &table, id))).collect()
 }
 
-/// Checks that the voters of the membership `next` could elect a leader. Otherwise the change would
-/// leave the cluster permanently without one. This node and the node `known` always count as up.
-fn check_reachable(
+/// Checks that `voters` could elect a leader, according to `survey`. Otherwise a change would leave
+/// the cluster without one. A `chosen` node, such as a new voter, must have answered, and the caller
+/// checks that it is not recovering.
+///
+/// Fails at once for a failure that is already known, and otherwise when the survey is over.
+fn confirm_quorum(
     cx: &Context<'_, impl Disk, impl Outbox>,
-    next: &Membership,
-    known: NodeId,
-) -> Result<(), protocol::Error> {
-    let Voters { ids, quorums } = &next.voters;
+    Voters { ids, quorums }: &Voters,
+    chosen: Option<Chosen>,
+    survey: Survey,
+) -> Result<Poll<()>, protocol::Error> {
     let voters: Vec<u64> = ids.iter().map(|id| id.0).collect();
+    let (node, candidates) = match chosen {
+        Some(Chosen::Leader(id)) => (Some(id), vec![id.0]),
+        Some(Chosen::Voter(id)) => (Some(id), voters.clone()),
+        None => (None, voters.clone()),
+    };
     let quorum = quorums.election.max(quorums.commit).into();
-    let is_in_doubt = |id| cx.raft.peers().any(|peer| peer.id == id && peer.is_in_doubt);
+    let election = Election { voters: &voters, quorum, candidates: &candidates };
     let is_up = |id| {
-        [cx.raft.id(), known].contains(&id) || (cx.peers.link(id).is_some() && !is_in_doubt(id))
+        let is_in_doubt = cx.raft.peers().any(|peer| peer.id == id && peer.is_in_doubt);
+        id == cx.raft.id() || node == Some(id) || (cx.peers.link(id).is_some() && !is_in_doubt)
     };
-    let check = |age_us_min| {
-        let is_broken = |one, other| {
-            let since = cx.peers.broken_since(NodeId(one), NodeId(other));
-            since.is_some_and(|since| cx.now.since(since) >= age_us_min)
-        };
-        Election { voters: &voters, quorum, candidates: &voters }
-            .check(|id| is_up(NodeId(id)), is_broken)
+    let is_broken = |one, other, age_us_min| {
+        let since = cx.peers.broken_since(NodeId(one), NodeId(other));
+        since.is_some_and(|since| cx.now.since(since) >= age_us_min)
     };
-    check(0).map_err(|shortfall| {
-        let remedy = match shortfall {
-            Shortfall::Down(_) => "restart or reconnect it, let it catch up, or remove it first",
-            Shortfall::Unlinked(_) => "repair the connection first",
-        };
+    let reported = |age_us_min| {
+        election.check(|id| is_up(NodeId(id)), |one, other| is_broken(one, other, age_us_min))
+    };
+    if let Err(shortfall) = reported(0) {
         // The client retries while a node that has just started may still be connecting.
-        let is_final = check(cx.timing.limit_us(PEER_RESPONSE)).is_err();
+        let is_final = reported(cx.timing.limit_us(PEER_RESPONSE)).is_err();
         let code = if is_final { ErrorCode::BadRequest } else { ErrorCode::Unavailable };
-        let why = format!("{shortfall}, and the remaining voters would have no quorum; {remedy}");
-        protocol::Error::not_done(code, why)
-    })
+        return Err(no_quorum(code, &shortfall));
+    }
+    let confirmed = match node.filter(|id| !survey.has_answered(cx, *id)) {
+        Some(silent) => Err(Shortfall::Down(vec![silent.0])),
+        None => election.check(
+            |id| is_up(NodeId(id)) && survey.has_answered(cx, NodeId(id)),
+            |one, other| {
+                is_broken(one, other, 0) || !survey.has_crossed(cx, NodeId(one), NodeId(other))
+            },
+        ),
+    };
+    match confirmed {
+        Ok(()) => Ok(Poll::Ready(())),
+        // The answers may merely be slow, so the client retries.
+        Err(shortfall) if survey.is_over(cx) => Err(no_quorum(ErrorCode::Unavailable, &shortfall)),
+        Err(_) => Ok(Poll::Pending),
+    }
+}
+
+fn no_quorum(code: ErrorCode, shortfall: &Shortfall) -> protocol::Error {
+    let remedy = match shortfall {
+        Shortfall::Down(_) => "restart or reconnect it, let it catch up, or remove it first",
+        Shortfall::Unlinked(_) => "repair the connection first",
+    };
+    let why = format!("{shortfall}, and the remaining voters would have no quorum; {remedy}");
+    protocol::Error::not_done(code, why)
 }
 
 fn role_of(membership: &Membership, table: &MemberTable, id: NodeId) -> MemberRole {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use protocol::ChangePosition;
-use raft::{Batch, LogIndex, Message, NodeId, SendId, Term};
+use raft::{Batch, LogIndex, Message, NodeId, Round, SendId, Term};
 
 use crate::membership::{ClusterView, Member};
 
@@ -190,6 +190,8 @@ pub enum PeerMessage {
     Health(Health),
     /// Reports the sender's clocks, on a new link and every second. Since version 8.
     Clock(ClockReport),
+    /// Tests a link between two of the leader's peers. Since version 8.
+    LinkProbe(LinkProbe),
     /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
     /// sent only to nodes that support feature level `HISTORY_LEVEL`.
     Relay {
@@ -215,6 +217,20 @@ pub struct ClockReport {
     pub wall_ms: u64,
     /// The cluster time as the node knows it; 0 if it knows none.
     pub cluster_ms: u64,
+}
+
+/// A probe that travels from the leader to the node `via`, from there to each other peer, and back
+/// to the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LinkProbe {
+    /// The node that has sent the probe first.
+    pub leader: NodeId,
+    /// The leader's term.
+    pub term: Term,
+    /// The round of the leader's roll call.
+    pub round: Round,
+    /// The first receiver.
+    pub via: NodeId,
 }
 
 /// The handshake message: the sender's identity and its view of the cluster.

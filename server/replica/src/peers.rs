@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use protocol::{LeaderHint, PeerState, PeerStatus};
-use raft::{Link, LogIndex, Membership, Micros, NodeId, Raft, RoleKind};
+use raft::{Link, LogIndex, Membership, Micros, NodeId, Raft, RoleKind, Round, Term};
 
 use crate::membership::{ClusterView, Member, MemberTable};
 use crate::peer_message::Health;
@@ -31,6 +31,8 @@ pub(crate) struct Peers {
     levels: BTreeMap<NodeId, (Link, u16)>,
     /// For each peer, its last health report, with the link and the time of its arrival.
     health: BTreeMap<NodeId, (Link, Health, Micros)>,
+    /// For each direction of a link between two peers, the newest probe that has crossed it.
+    probes: BTreeMap<(NodeId, NodeId), (Term, Round)>,
     /// For each peer, when its newest link was established.
     linked_at: BTreeMap<NodeId, Micros>,
     /// Whether the most recent request for copies of corrupt log entries got an empty response.
@@ -196,6 +198,17 @@ impl Peers {
             self.health(from).filter(|(health, _)| health.unreachable.contains(&to)).map(|it| it.1)
         };
         [(one, other), (other, one)].into_iter().filter_map(since).min()
+    }
+
+    /// Records that a probe of this node has travelled from one peer to another. Probes on one path
+    /// keep their order.
+    pub(crate) fn set_last_probe(&mut self, from: NodeId, to: NodeId, id: (Term, Round)) {
+        self.probes.insert((from, to), id);
+    }
+
+    /// The term and round of this node's newest probe that has travelled from one peer to another.
+    pub(crate) fn last_probe(&self, from: NodeId, to: NodeId) -> Option<(Term, Round)> {
+        self.probes.get(&(from, to)).copied()
     }
 
     /// Whether the most recent request for copies of corrupt log entries got an empty response.

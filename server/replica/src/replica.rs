@@ -7,6 +7,7 @@
 //! |---|---|
 //! | The path of a request | `turn`, which calls `disk`, `inputs`, `schedule`, `ready`, `apply` and `availability` |
 //! | Work that runs only when it is due | `maintenance` |
+//! | Requests about members | `member_requests` |
 //! | Reports, and the shutdown | `status`, `stopping` |
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use raft::{LogIndex, Micros, Raft, Ready};
 use state::State;
 use support::availability::Availability;
 
+use self::member_requests::MemberRequest;
 use crate::applier::Applier;
 use crate::availability::AvailabilityMonitor;
 use crate::checkpoint_body::{Loader, load_state, load_window};
@@ -59,6 +61,7 @@ use crate::shutdown::{Stop, StopRequest};
 use crate::snapshots::SnapshotTransfer;
 use crate::space::DiskMonitor;
 use crate::staleness::StalenessBound;
+use crate::survey::Survey;
 use crate::timing::Timing;
 use crate::timing_log::TimingLog;
 use crate::tuning::Tuning;
@@ -92,6 +95,7 @@ mod compat;
 mod disk;
 mod inputs;
 mod maintenance;
+mod member_requests;
 mod ready;
 mod schedule;
 mod status;
@@ -153,6 +157,8 @@ pub struct Replica<D: Disk, O: Outbox> {
     self_check: SelfCheck,
 
     // The components for membership and lifecycle.
+    /// The requests that wait for a survey, each with its survey once that has begun.
+    member_requests: Vec<(MemberRequest, Option<Survey>)>,
     promoter: Promoter,
     placement: Placement,
     health: HealthReporter,
@@ -246,6 +252,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             timing_log: TimingLog::default(),
             memory: MemoryBudget::new(options.memory),
             self_check: SelfCheck::new(options.reloads),
+            member_requests: Vec::new(),
             promoter: Promoter::new(&options.raft),
             placement: Placement::default(),
             health: HealthReporter::default(),

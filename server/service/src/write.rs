@@ -102,6 +102,7 @@ fn plan_into(
         Request::Ping => Plan::Ping,
         Request::Status => Plan::Status,
         Request::Members => Plan::Members(MembersRequest::List),
+        Request::Survey => Plan::Members(MembersRequest::Survey),
         Request::ChangeMembers(change) => {
             plan_members(command.authorizer, MembersRequest::Change(change))?
         }

@@ -358,12 +358,26 @@ fn is_complete(report: &ClusterReport, members: &Members) -> bool {
 /// Returns the statistics of the leader, which the client must have found. The first release has
 /// none.
 async fn leader_stats(client: &Client) -> Result<BTreeMap<String, u64>, Failure> {
-    match client.call(Request::Figures).await {
+    Ok(request_stats(client, Request::Figures).await?.unwrap_or_default())
+}
+
+/// Lets the leader test its peers and the links between them, and returns those that have answered.
+/// Returns `None` if the leader's release is older than 0.2.0.
+async fn survey(client: &Client) -> Result<Option<ClusterReport>, Failure> {
+    Ok(request_stats(client, Request::Survey).await?.as_ref().map(ClusterReport::from_stats))
+}
+
+/// Returns the statistics that answer `request`, or `None` if the node's release lacks the request.
+async fn request_stats(
+    client: &Client,
+    request: Request,
+) -> Result<Option<BTreeMap<String, u64>>, Failure> {
+    match client.call(request).await {
         Ok(Response::Figures(stats)) => {
-            Ok(stats.into_iter().map(|it| (it.name, it.value)).collect())
+            Ok(Some(stats.into_iter().map(|it| (it.name, it.value)).collect()))
         }
         Ok(other) => Err(unexpected(&other)),
-        Err(error) if needs_upgrade(&error) => Ok(BTreeMap::new()),
+        Err(error) if needs_upgrade(&error) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

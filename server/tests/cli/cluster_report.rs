@@ -136,3 +136,14 @@ fn leader_with_a_wrong_clock_is_named_and_expires_nothing() {
     let doctor = cluster.run(1, &["doctor", "--data", ".", "--endpoints", &cluster.endpoint(1)]);
     assert_contains(doctor.text(), &["ahead of the local clock"]);
 }
+
+/// Regression: a node that had just fallen silent counted as reachable until its link timed out.
+#[test]
+fn quorum_is_raised_only_if_the_voters_answer_after_the_command() {
+    let mut cluster = Cluster::start(layout(3));
+    wait::until("node 1 leads", || cluster.elect_first());
+    cluster.pause(3);
+    cluster.run(1, &words("member quorum 3")).expect(1, &["node 3 is unreachable"]);
+    cluster.resume(3);
+    cluster.change_members(&words("member quorum 3"));
+}

@@ -232,6 +232,7 @@ impl Context {
             | PeerMessage::Readiness { .. }
             | PeerMessage::Health(_)
             | PeerMessage::Clock(_)
+            | PeerMessage::LinkProbe(_)
             | PeerMessage::Relay { .. }
             | PeerMessage::Relayed { .. } => {}
         }

@@ -134,6 +134,7 @@ impl Counters {
             | PeerMessage::Readiness { .. }
             | PeerMessage::Health(_)
             | PeerMessage::Clock(_)
+            | PeerMessage::LinkProbe(_)
             | PeerMessage::Relayed { .. } => {}
         }
     }

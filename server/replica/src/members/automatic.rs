@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use raft::{LogIndex, Membership, Micros, NodeId, Raft, Voters};
+use raft::{LogIndex, Membership, Micros, NodeId, Raft, RollCall, Voters};
 use state::mutant::{self, Mutant};
 
 use super::changes::{
@@ -35,6 +35,7 @@ use crate::input::Outbox;
 use crate::membership::{JoinRequest, MemberTable};
 use crate::report::{AutomaticReport, Obstacle};
 use crate::snapshots::SnapshotTransfer;
+use crate::survey::Survey;
 use crate::timing::SILENCE_US_MAX;
 
 /// The settings for automatic membership changes. The leader's settings apply.
@@ -171,11 +172,12 @@ impl AutomaticChanges {
     }
 
     /// Takes the next step toward admitting a node, if this node leads and the conditions hold.
-    /// `is_intact` is false while this node repairs corrupt data.
+    /// `survey` has begun after the request, and is settled. `is_intact` is false while this node
+    /// repairs corrupt data.
     pub(crate) fn handle_request(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        request: &JoinRequest,
+        (request, survey): (&JoinRequest, Survey),
         is_intact: bool,
         snapshots: &SnapshotTransfer,
     ) {
@@ -187,8 +189,9 @@ impl AutomaticChanges {
         let (now, commit) = (cx.now, cx.raft.commit_index());
         let previous = self.waiting.remove(&node);
         let target = previous.map_or(commit, |previous| previous.commit);
-        let has_other_copy = snapshots.check_other_copy(cx, node, None).is_ok();
-        let situation = Situation::of(cx.raft, now, target, is_intact, has_other_copy);
+        let has_other_copy = snapshots.check_other_copy(cx, node, Some(survey.call)).is_ok();
+        let situation =
+            Situation::of(cx.raft, now, (target, survey.call), is_intact, has_other_copy);
         match self.decide(policy, &situation, request) {
             Ok(None) => {}
             Ok(Some((step, next))) => match cx.raft.propose_membership(next) {
@@ -335,18 +338,22 @@ impl AutomaticChanges {
 }
 
 impl Situation<'_> {
-    /// A peer is healthy if it is not recovering and has acknowledged the log up to `target`. Peers
-    /// do not report corruption, but a peer acknowledges nothing beyond a corrupt entry.
+    /// A peer is healthy if it is not recovering, has acknowledged the log up to `target`, and has
+    /// answered `call`. Peers do not report corruption, but a peer acknowledges nothing beyond a
+    /// corrupt entry.
     fn of(
         raft: &Raft,
         now: Micros,
-        target: LogIndex,
+        (target, call): (LogIndex, RollCall),
         is_intact: bool,
         has_other_copy: bool,
     ) -> Situation<'_> {
         let membership = raft.membership();
         let peers = raft.peers().filter(|peer| peer.active);
-        let peers = peers.map(|peer| (peer.id, !peer.is_in_doubt && peer.match_index >= target));
+        let peers = peers.map(|peer| {
+            let is_current = peer.match_index >= target && raft.has_answered(peer.id, call);
+            (peer.id, !peer.is_in_doubt && is_current)
+        });
         Situation {
             now,
             membership,

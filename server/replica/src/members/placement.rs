@@ -10,16 +10,19 @@
 //! failing thus causes at most five leader changes per hour: three failures, and two moves.
 
 use std::collections::BTreeMap;
+use std::task::Poll;
 
 use engine::disk::Disk;
 use protocol::Stat;
 use raft::{Lane, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft};
 use state::{PRIORITY_LEVEL, State};
 
+use super::{Chosen, confirm_quorum};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 use crate::space::has_space;
+use crate::survey::Survey;
 use crate::timing::{PEER_RESPONSE, POLL_INTERVAL_US};
 
 /// How long a voter must have been healthy before leadership moves to it.
@@ -57,6 +60,8 @@ struct Candidate {
     target: (LogIndex, Micros),
     /// An entry that was proposed to test the voter's disk, which an idle cluster does not use.
     probe: Option<LogIndex>,
+    /// The survey that must confirm the voter's links, once it has stored that entry.
+    survey: Option<Survey>,
 }
 
 impl Placement {
@@ -78,15 +83,21 @@ impl Placement {
         let candidate = self.candidates.get_mut(&best).expect("a successor is a candidate");
         let is_proven = candidate.healthy_since.is_some_and(|it| cx.now >= it.plus(HEALTHY_FOR_US));
         if !is_proven || !cx.is_running() || !is_stable(cx.raft) {
-            candidate.probe = None;
+            (candidate.probe, candidate.survey) = (None, None);
             return;
         }
         let Some(probe) = candidate.probe else {
             candidate.probe = cx.raft.propose_noop().ok().map(|entry| entry.index);
             return;
         };
-        let has_stored = cx.raft.peers().any(|peer| peer.id == best && peer.match_index >= probe);
-        if has_stored && cx.raft.transfer(Some(best)).is_ok() {
+        if !cx.raft.peers().any(|peer| peer.id == best && peer.match_index >= probe) {
+            return;
+        }
+        let current = candidate.survey.filter(|survey| !survey.is_over(cx));
+        let survey = *candidate.survey.insert(current.unwrap_or_else(|| Survey::begin(cx)));
+        let voters = &cx.raft.membership().voters;
+        let quorum = confirm_quorum(cx, voters, Some(Chosen::Leader(best)), survey);
+        if matches!(quorum, Ok(Poll::Ready(()))) && cx.raft.transfer(Some(best)).is_ok() {
             tracing::info!(to = %best, "transferring leadership to a voter with a higher priority");
             self.is_transferring = true;
             self.candidates.remove(&best);
@@ -191,7 +202,7 @@ impl Placement {
                 self.candidates.remove(&peer.id);
                 continue;
             }
-            let new = Candidate { healthy_since: None, target: next, probe: None };
+            let new = Candidate { healthy_since: None, target: next, probe: None, survey: None };
             let candidate = self.candidates.entry(peer.id).or_insert(new);
             if now.0 > candidate.target.1.0 + lag_us_max {
                 *candidate = new;

@@ -1,14 +1,17 @@
 //! Promotes learners to voters once they have caught up.
 
+use std::task::Poll;
+
 use engine::disk::Disk;
 use raft::{LogIndex, Micros, NodeId, VOTERS_MAX};
 use state::mutant::{self, Mutant};
 
 use super::changes::{joining, with_voter};
-use super::check_reachable;
+use super::{Chosen, confirm_quorum};
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::membership::MemberTable;
+use crate::survey::Survey;
 use crate::timing::REQUEST_FLUSHES;
 
 /// The number of consecutive catch-up rounds that a learner must complete before it is promoted. In
@@ -25,6 +28,8 @@ struct CatchUp {
     target: LogIndex,
     begun: Micros,
     quick_rounds: u32,
+    /// The survey that must confirm the new quorum, once the learner has caught up.
+    survey: Option<Survey>,
 }
 
 /// On the leader, tracks the catch-up progress of one learner at a time, and promotes it to voter.
@@ -57,15 +62,20 @@ impl Promoter {
         let is_linked = |node: &NodeId| cx.peers.link(*node).is_some();
         let joining: Vec<NodeId> = joining(membership, &table).filter(is_linked).collect();
 
-        let fresh =
-            |node| CatchUp { node, target: cx.raft.commit_index(), begun: cx.now, quick_rounds: 0 };
+        let fresh = |node| CatchUp {
+            node,
+            target: cx.raft.commit_index(),
+            begun: cx.now,
+            quick_rounds: 0,
+            survey: None,
+        };
         let round_us_max = self.round_us_max + cx.timing.allowance_us(REQUEST_FLUSHES);
         let is_in_time = |round: &CatchUp| cx.now.since(round.begun) <= round_us_max;
         let round =
             self.catching_up.filter(|round| is_in_time(round) && joining.contains(&round.node));
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));
         self.catching_up = round;
-        let Some(CatchUp { node, target, quick_rounds, .. }) = round else { return };
+        let Some(CatchUp { node, target, quick_rounds, survey, .. }) = round else { return };
         // Require that the learner is no longer recovering; only a mutation test disables this
         // check. Recovery ends when a special barrier entry is committed. If that commit needed the
         // acknowledgement of the recovering node, the node would never recover.
@@ -75,23 +85,27 @@ impl Promoter {
         if peer.is_none_or(|peer| peer.match_index < target) {
             return;
         }
-        self.catching_up = Some(CatchUp { quick_rounds: quick_rounds + 1, ..fresh(node) });
+        let next_round = CatchUp { quick_rounds: quick_rounds + 1, ..fresh(node) };
+        self.catching_up = Some(next_round);
         if quick_rounds + 1 < QUICK_ROUNDS {
             return;
         }
         let info = table.get(node).expect("a joining learner is in the member table");
         let next = with_voter(membership, &table, info.clone());
+        let survey = survey.unwrap_or_else(|| Survey::begin(cx));
         // Postpone the promotion if too few voters are reachable for the new quorum, because it
         // would stop all commits. This can happen when the current commit quorum is smaller than a
         // majority.
-        if let Err(why) = check_reachable(cx, &next, node) {
-            tracing::debug!(%node, %why, "promotion postponed");
-            self.catching_up = None;
-            return;
-        }
-        match cx.raft.propose_membership(next) {
-            Ok(_) => tracing::info!(%node, "learner has caught up; promoting it to voter"),
-            Err(error) => tracing::debug!(%node, %error, "cannot promote the learner yet"),
+        match confirm_quorum(cx, &next.voters, Some(Chosen::Voter(node)), survey) {
+            Ok(Poll::Pending) => {
+                self.catching_up = Some(CatchUp { survey: Some(survey), ..next_round });
+                return;
+            }
+            Ok(Poll::Ready(())) => match cx.raft.propose_membership(next) {
+                Ok(_) => tracing::info!(%node, "learner has caught up; promoting it to voter"),
+                Err(error) => tracing::debug!(%node, %error, "cannot promote the learner yet"),
+            },
+            Err(why) => tracing::debug!(%node, %why, "promotion postponed"),
         }
         self.catching_up = None;
     }
@@ -116,7 +130,7 @@ mod tests {
     fn slow_learner_does_not_block_the_others() {
         let last = |node| {
             let (target, begun) = (LogIndex(9), Micros(0));
-            Some(CatchUp { node: NodeId(node), target, begun, quick_rounds: 0 })
+            Some(CatchUp { node: NodeId(node), target, begun, quick_rounds: 0, survey: None })
         };
         let joining = ids(&[4, 7]);
         assert_eq!(next_learner(&joining, None), Some(NodeId(4)));

@@ -10,7 +10,7 @@ use raft::{
 
 use super::fields::{log_id, put_log_id, put_string, put_u64};
 use super::forward::{Forward, ForwardReply};
-use super::{ClockReport, Hello, PeerMessage};
+use super::{ClockReport, Hello, LinkProbe, PeerMessage};
 use crate::log_store::{kind_code, kind_of};
 use crate::membership::{ADDRESS_BYTES_MAX, ClusterView, InitialMembership, Member, MemberTable};
 
@@ -59,6 +59,7 @@ pub(super) enum FrameKind {
     FeedRun = 51,
     Health = 52,
     Clock = 53,
+    LinkProbe = 54,
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm per message")]
@@ -194,6 +195,12 @@ pub(super) fn encode_body(
             put_u64(body, report.wall_ms);
             put_u64(body, report.cluster_ms);
             FrameKind::Clock
+        }
+        PeerMessage::LinkProbe(LinkProbe { leader, term, round, via }) => {
+            for number in [leader.0, term.0, round.0, via.0] {
+                put_u64(body, number);
+            }
+            FrameKind::LinkProbe
         }
         PeerMessage::Relay { id, relay } => {
             put_u64(body, *id);
@@ -422,6 +429,11 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     }
     if is(FrameKind::Health) {
         return super::Health::decode(reader).map(PeerMessage::Health);
+    }
+    if is(FrameKind::LinkProbe) {
+        let (leader, term) = (NodeId(reader.u64(WHAT)?), Term(reader.u64(WHAT)?));
+        let (round, via) = (Round(reader.u64(WHAT)?), NodeId(reader.u64(WHAT)?));
+        return Ok(PeerMessage::LinkProbe(LinkProbe { leader, term, round, via }));
     }
     if is(FrameKind::Clock) {
         let (wall_ms, cluster_ms) = (reader.u64(WHAT)?, reader.u64(WHAT)?);

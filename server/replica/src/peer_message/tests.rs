@@ -152,6 +152,15 @@ fn later_samples() -> [(PeerMessage, &'static str); 9] {
             PeerMessage::Clock(super::ClockReport { wall_ms: 258, cluster_ms: 3 }),
             "3508 02010000000000000300000000000000",
         ),
+        (
+            PeerMessage::LinkProbe(super::LinkProbe {
+                leader: NodeId(1),
+                term: Term(2),
+                round: raft::Round(258),
+                via: NodeId(3),
+            }),
+            "3608 0100000000000000020000000000000002010000000000000300000000000000",
+        ),
     ]
 }
 

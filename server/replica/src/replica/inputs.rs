@@ -8,19 +8,21 @@ use state::{CommandRef, open_command};
 use support::availability::Availability;
 
 use super::Replica;
+use super::member_requests::MemberRequest;
 use crate::answers::shutting_down;
 use crate::context::Requester;
 use crate::forwarder::{Forwarder, PeerResponse};
-use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal, ReplyTo};
+use crate::input::{AcquireWait, Answer, Input, Outbox, Proposal, ReplyTo};
 use crate::members;
-use crate::membership::{KnownNodes, Member};
-use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
+use crate::membership::Member;
+use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
 use crate::quotas::Claimant;
 use crate::repair::FetchReply;
 use crate::replays::FeedRead;
 use crate::sessions::Renewal;
 use crate::shutdown::Stop;
 use crate::snapshots::{ChunkRequest, ReceivedChunk};
+use crate::survey::handle_probe;
 use crate::waiters::Waiter;
 
 /// A leader contradicts committed entries only if a forced vote has made the cluster lose them.
@@ -88,16 +90,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             // Ignore a failed send: the requester of the report may have stopped waiting.
             Input::Report(to) => drop(to.send(Box::new(self.report()))),
             Input::Watches(to) => drop(to.send(Vec::new())),
-            Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, &nodes),
-            Input::Join(request) => {
-                let is_intact = !self.repair.is_active();
-                self.automatic.handle_request(
-                    &mut context!(self),
-                    &request,
-                    is_intact,
-                    &self.snapshots,
-                );
-            }
+            Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, nodes),
+            Input::Join(request) => self.serve_or_hold(MemberRequest::Join(*request), None),
             Input::PeerUp { peer, incarnation, known, link, advertise } => {
                 self.peers.up(Member { id: peer, incarnation }, known, link, advertise);
                 self.peers.set_linked_at(peer, self.now);
@@ -209,45 +203,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    fn handle_members(
-        &mut self,
-        reply_to: ReplyTo,
-        mut request: MembersRequest,
-        nodes: &KnownNodes,
-    ) {
-        if request == MembersRequest::ListViaLeader && self.should_forward(IfNotLeader::Relay) {
-            return self.forwarder.forward_member_list(&mut context!(self), reply_to);
-        }
-        if let MembersRequest::ChangeViaLeader(change) = request
-            && let Some(forward) = Forward::of_change(change)
-            && self.should_forward(IfNotLeader::Relay)
-        {
-            return self.forwarder.forward_member_change(&mut context!(self), reply_to, forward);
-        }
-        if request == MembersRequest::Transfer(None) && self.raft.transfer_target().is_none() {
-            let preferred = self.placement.successor(&self.raft, self.now);
-            request = MembersRequest::Transfer(preferred.map(|NodeId(id)| id));
-        }
-        let cx = &mut context!(self);
-        let answer = members::handle_request(
-            cx,
-            request,
-            nodes,
-            &self.deadlines,
-            &self.automatic,
-            &self.snapshots,
-        );
-        if let MembersRequest::Change(MemberChange::Remove { node }) = request
-            && !matches!(answer, Answer::Error(_))
-        {
-            let commands = members::cancel_reservation(&self.state.read(), node);
-            for command in commands {
-                self.push_own(&command);
-            }
-        }
-        self.out.answer(reply_to, answer);
-    }
-
     #[expect(clippy::too_many_lines, reason = "one arm per message")]
     fn handle_peer(&mut self, from: NodeId, link: Link, message: PeerMessage) {
         let requester = |id| Requester { peer: from, link, id };
@@ -339,6 +294,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             PeerMessage::Clock(report) => {
                 self.clock.handle_report(&context!(self), (from, link), report);
             }
+            PeerMessage::LinkProbe(probe) => handle_probe(&mut context!(self), from, probe),
             PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
             PeerMessage::Relayed { id, relayed } if Forwarder::is_stop(id, &relayed) => {
                 self.forwarder.handle_stop(&mut context!(self), from, link);
@@ -370,22 +326,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Proposes the membership change that a peer forwarded, if any, and responds with the members.
-    fn handle_forwarded_members(&mut self, requester: Requester, change: Option<MemberChange>) {
-        let (cx, nodes) = (&mut context!(self), KnownNodes::default());
-        let proposed = match change {
-            _ if cx.raft.role() != RoleKind::Leader => Err(cx.not_leader()),
-            Some(change) => {
-                members::propose_change(cx, change, &nodes, &self.automatic, &self.snapshots)
-            }
-            None => Ok(()),
-        };
-        match proposed.map(|()| Box::new(members::list(cx, &nodes))) {
-            Ok(members) => cx.respond(requester, ForwardReply::Members(members)),
-            Err(error) => cx.reject(requester, error),
-        }
-    }
-
     /// Handles a request that a peer forwarded to this node.
     pub(super) fn handle_forward(&mut self, requester: Requester, relay: Forward) {
         let (need, wait_ms, command) = match relay {
@@ -412,14 +352,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Forward::FeedFits { revision } => {
                 return self.compactor.handle_feed_fits(requester.peer, revision, self.now);
             }
-            Forward::Members => return self.handle_forwarded_members(requester, None),
+            Forward::Members => {
+                return self.serve_or_hold(MemberRequest::Forwarded(requester, None), None);
+            }
             Forward::Promote { node } => {
                 let change = MemberChange::Promote { node };
-                return self.handle_forwarded_members(requester, Some(change));
+                return self.serve_or_hold(MemberRequest::Forwarded(requester, Some(change)), None);
             }
             Forward::Remove { node } => {
                 let change = MemberChange::Remove { node };
-                return self.handle_forwarded_members(requester, Some(change));
+                return self.serve_or_hold(MemberRequest::Forwarded(requester, Some(change)), None);
             }
         };
         let decoded = match open_command(&command) {

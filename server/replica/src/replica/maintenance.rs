@@ -76,6 +76,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.timing = self.availability.timing(&self.raft);
         self.published.set_timing(self.timing);
         self.timing_log.tick(&self.raft, self.now);
+        self.retry_member_requests();
         self.promoter.tick(&mut context!(self));
         let can_lead = self.can_lead();
         self.placement.tick(&mut context!(self), can_lead);

@@ -32,6 +32,8 @@ pub struct Cluster<O: PeerQueue> {
     last_link: Link,
     /// The partitioned nodes. All messages to and from them are dropped.
     isolated: BTreeSet<u64>,
+    /// The senders and receivers between which all messages are dropped.
+    dropping: BTreeSet<(u64, u64)>,
     wall_offsets_ms: BTreeMap<u64, u64>,
     starts: u64,
     snapshots_sent: u64,
@@ -48,6 +50,7 @@ impl<O: PeerQueue> Cluster<O> {
             links: BTreeMap::new(),
             last_link: Link(0),
             isolated: BTreeSet::new(),
+            dropping: BTreeSet::new(),
             wall_offsets_ms: BTreeMap::new(),
             starts: 0,
             snapshots_sent: 0,
@@ -135,8 +138,14 @@ impl<O: PeerQueue> Cluster<O> {
         self.isolated.insert(id);
     }
 
+    /// Drops all messages from one node to another. No node notices a change of its links.
+    pub fn drop_messages(&mut self, from: u64, to: u64) {
+        self.dropping.insert((from, to));
+    }
+
     /// Delivers all messages again, over the existing links.
     pub fn end_isolation(&mut self) {
+        self.dropping.clear();
         self.isolated.clear();
     }
 
@@ -191,6 +200,7 @@ impl<O: PeerQueue> Cluster<O> {
     pub fn deliver(&mut self, from: u64, to: u64, message: PeerMessage) {
         if !self.isolated.contains(&from)
             && !self.isolated.contains(&to)
+            && !self.dropping.contains(&(from, to))
             && let Some(&link) = self.links.get(&pair(from, to))
             && let Some(receiver) = self.running.get_mut(&to)
         {

@@ -1,7 +1,12 @@
-//! Tests of a cluster whose followers cannot reach each other.
+//! Tests of the changes that depend on links, in a cluster whose links fail.
 
 use protocol::{Certainty, ErrorCode, MemberChange, Response};
-use replica::{Answer, Input, MembersRequest};
+use raft::{Micros, NodeId};
+use replica::membership::{JoinRequest, Member, MemberInfo};
+use replica::peer_message::PeerMessage;
+use replica::simulated::Recorder;
+use replica::{Answer, Input, MemberPolicy, MembersRequest};
+use state::RELEASE_0_2_LEVEL;
 use support::cluster_report::ClusterReport;
 
 use crate::cluster::Cluster;
@@ -10,11 +15,14 @@ use crate::cluster::Cluster;
 pub(crate) fn warnings(cluster: &mut Cluster, id: u64) -> Vec<(&'static str, Vec<u64>)> {
     let reply_to = cluster.reply_to();
     cluster.push(id, Input::Figures(reply_to));
-    let answer = cluster.answer(id, reply_to.request);
+    let warnings = report_in(cluster.answer(id, reply_to.request)).warnings();
+    warnings.into_iter().map(|it| (it.name, it.nodes)).collect()
+}
+
+fn report_in(answer: Answer) -> ClusterReport {
     let Answer::Reply(reply) = answer else { panic!("{answer:?}") };
     let Response::Figures(stats) = *reply else { panic!("the reply has no statistics") };
-    let stats = stats.into_iter().map(|it| (it.name, it.value)).collect();
-    ClusterReport::from_stats(&stats).warnings().into_iter().map(|it| (it.name, it.nodes)).collect()
+    ClusterReport::from_stats(&stats.into_iter().map(|it| (it.name, it.value)).collect())
 }
 
 fn await_warnings(cluster: &mut Cluster, expected: &[(&'static str, Vec<u64>)]) {
@@ -56,4 +64,146 @@ fn broken_link_between_followers_is_reported_and_prevents_the_removal_of_the_lea
     let answer = remove_leader(&mut cluster, leader);
     assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
     cluster.run_until(|cluster| cluster.ready_leader().filter(|id| *id != leader));
+}
+
+/// Waits until the cluster is idle. Returns it, its leader, and the followers in the order of IDs.
+fn settled(mut cluster: Cluster) -> (Cluster, u64, [u64; 2]) {
+    let leader = cluster.leader();
+    cluster.advance(2_000);
+    let mut followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    followers.sort_unstable();
+    (cluster, leader, followers)
+}
+
+fn assert_refused(answer: &Answer, cause: &str) {
+    let Answer::Error(error) = answer else { panic!("the change was accepted") };
+    assert_eq!((error.code, error.certainty), (ErrorCode::Unavailable, Certainty::NotDone));
+    assert!(error.message.contains(cause), "{}", error.message);
+}
+
+/// Regression: a link that had just begun to drop its traffic counted until its timeout, so the
+/// leader left two voters that could not elect a successor.
+#[test]
+fn leader_is_removed_only_if_the_link_between_the_followers_answers_in_both_directions() {
+    for is_reversed in [false, true] {
+        let (mut cluster, leader, [one, other]) = settled(Cluster::led().0);
+        // The answers to an earlier survey do not count.
+        assert!(!survey(&mut cluster, leader).is_broken(one, other));
+        let (from, to) = if is_reversed { (other, one) } else { (one, other) };
+        cluster.drop_messages(from, to);
+        let cause = format!("node {one} is not connected to node {other}");
+        assert_refused(&remove_leader(&mut cluster, leader), &cause);
+
+        cluster.end_isolation();
+        let begun_us = cluster.now_us();
+        assert!(matches!(remove_leader(&mut cluster, leader), Answer::Reply(_)));
+        assert!(cluster.now_us() - begun_us <= 22_000, "two ticks suffice");
+    }
+}
+
+/// Regression: a follower that had just fallen silent counted until its link timed out.
+#[test]
+fn follower_is_removed_only_if_the_other_one_answers() {
+    let (mut cluster, leader, [one, other]) = settled(Cluster::led().0);
+    cluster.isolate(other);
+    let remove = |node| MemberChange::Remove { node };
+    let cause = format!("node {other} is unreachable");
+    for (id, request) in [
+        (leader, MembersRequest::Change(remove(one))),
+        (one, MembersRequest::ChangeViaLeader(remove(one))),
+    ] {
+        let request = cluster.ask(id, request);
+        assert_refused(&cluster.answer(id, request), &cause);
+    }
+    let request = cluster.ask(leader, MembersRequest::Change(remove(other)));
+    assert!(matches!(cluster.answer(leader, request), Answer::Reply(_)));
+}
+
+#[test]
+fn node_of_an_earlier_release_gets_no_probe_but_must_answer() {
+    let mut cluster = Cluster::stopped(1..=3);
+    (1..=2).for_each(|id| cluster.start(id, Recorder::default()));
+    cluster.reconnect_all();
+    cluster.leader();
+    cluster.settings.tuning.level_max = RELEASE_0_2_LEVEL - 1;
+    cluster.start(3, Recorder::default());
+    cluster.reconnect(3);
+    let (mut cluster, leader, _) = settled(cluster);
+    cluster.intercept(|message| matches!(message, PeerMessage::LinkProbe(_)));
+    cluster.drop_messages(3, leader);
+    assert_refused(&remove_leader(&mut cluster, leader), "node 3 is unreachable");
+    cluster.end_isolation();
+    assert!(matches!(remove_leader(&mut cluster, leader), Answer::Reply(_)));
+    assert!(cluster.intercepted.iter().all(|(to, _)| *to != 3));
+}
+
+fn survey(cluster: &mut Cluster, leader: u64) -> ClusterReport {
+    let request = cluster.ask(leader, MembersRequest::Survey);
+    report_in(cluster.answer(leader, request))
+}
+
+#[test]
+fn survey_reports_only_the_members_and_links_that_answer() {
+    let (mut cluster, leader, [one, other]) = settled(Cluster::led().0);
+    let begun_us = cluster.now_us();
+    let report = survey(&mut cluster, leader);
+    assert!(cluster.now_us() - begun_us <= 22_000, "two ticks suffice");
+    assert!(report.has_leader && report.running.len() == 3 && report.unreachable.is_empty());
+
+    cluster.drop_messages(other, one);
+    assert_eq!(survey(&mut cluster, leader).unreachable, [(one, other)].into());
+    cluster.isolate(other);
+    assert_eq!(survey(&mut cluster, leader).running, [leader, one].into());
+}
+
+/// Returns a cluster with automatic replacement, its leader, a follower, and a follower whose links
+/// are closed.
+fn with_lost_member() -> (Cluster, u64, [u64; 2]) {
+    let policy = Some(MemberPolicy::replacing_after(Micros(1_000)));
+    let (mut cluster, leader, followers) =
+        settled(Cluster::led_with(|settings| settings.member_policy = policy).0);
+    cluster.close_links(followers[1]);
+    cluster.advance(100);
+    (cluster, leader, followers)
+}
+
+/// Lets an empty node ask for the place of the member `id`.
+fn ask_to_join(cluster: &mut Cluster, leader: u64, id: u64) {
+    let (member, address) = (Member { id: NodeId(id), incarnation: 99 }, "new:1".to_owned());
+    let node = MemberInfo { member, address: address.clone(), becomes_voter: true };
+    let request = JoinRequest { node, known_addresses: vec![address], addresses: [].into() };
+    cluster.push(leader, Input::Join(Box::new(request)));
+}
+
+fn learners(cluster: &mut Cluster, id: u64) -> usize {
+    cluster.node(id).raft().membership().learners.len()
+}
+
+/// Regression: a voter that had just fallen silent counted as healthy until its timeout.
+#[test]
+fn member_is_replaced_automatically_only_if_the_other_voters_answer() {
+    let (mut cluster, leader, [other, lost]) = with_lost_member();
+    cluster.isolate(other);
+    ask_to_join(&mut cluster, leader, lost);
+    cluster.advance(1_500);
+    assert_eq!(learners(&mut cluster, leader), 0);
+}
+
+/// Regression: in an idle cluster, a learner completed its rounds without sending a message.
+#[test]
+fn learner_is_promoted_only_if_it_answers() {
+    let (mut cluster, leader, [_, lost]) = with_lost_member();
+    ask_to_join(&mut cluster, leader, lost);
+    cluster.advance(500);
+    assert_eq!(learners(&mut cluster, leader), 1);
+    cluster.reconnect(lost);
+    cluster.run_until(|cluster| {
+        let raft = cluster.node(leader).raft();
+        raft.peers().all(|peer| peer.match_index == raft.last_index()).then_some(())
+    });
+    cluster.isolate(lost);
+    cluster.advance(3_000);
+    assert_eq!(learners(&mut cluster, leader), 1);
+    cluster.end_isolation();
+    cluster.run_until(|cluster| (learners(cluster, leader) == 0).then_some(()));
 }

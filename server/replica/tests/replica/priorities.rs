@@ -1,8 +1,9 @@
 //! Leadership follows the members' priorities, and does not flap.
 
 use bytes::Bytes;
+use protocol::MemberChange;
 use raft::RoleKind;
-use replica::{Input, MemoryLimits, MemorySample};
+use replica::{Input, MembersRequest, MemoryLimits, MemorySample};
 use state::{Command, Metadata, MetadataChange, MetadataKey, MetadataKind, PRIORITY_LEVEL};
 
 use crate::cluster::Cluster;
@@ -135,4 +136,17 @@ fn failing_disk_causes_at_most_five_leader_changes_in_an_hour() {
     assert_eq!(changes, 5, "leadership returns twice");
     cluster.step_by(300 * SECOND_US).unwrap();
     assert!(seconds_until_led_by(&mut cluster, preferred).is_some(), "the backoff ends");
+}
+
+/// Regression: only the leader's own links counted, so it handed over to a node that could not win.
+#[test]
+fn preferred_node_gets_no_transfer_without_its_own_links_to_a_quorum() {
+    let (mut cluster, leader, preferred) = with_preferred_follower();
+    cluster.ask(leader, MembersRequest::Change(MemberChange::Quorum { election: 3 }));
+    cluster.drop_messages(preferred, 6 - leader - preferred);
+    let term = cluster.node(leader).raft().term();
+    assert_eq!(seconds_until_led_by(&mut cluster, preferred), None);
+    assert_eq!(cluster.node(leader).raft().term(), term);
+    cluster.end_isolation();
+    assert!(seconds_until_led_by(&mut cluster, preferred).is_some());
 }

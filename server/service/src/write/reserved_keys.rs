@@ -24,6 +24,7 @@ pub(super) fn hide_in_request(request: &mut Request, boundaries: Boundaries) {
         | Request::Status
         | Request::Figures
         | Request::Members
+        | Request::Survey
         | Request::ChangeMembers(_)
         | Request::Transfer { .. }
         | Request::Put { .. }

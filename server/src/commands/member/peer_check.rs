@@ -13,6 +13,8 @@ use ctl::timing::POLL_INTERVAL;
 use protocol::{NodeStatus, Role};
 use tokio::time::{Instant, sleep};
 
+use super::survey;
+
 /// Whether another node is known to have a complete, intact copy of the data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
@@ -37,12 +39,21 @@ pub(super) async fn check(
 ) -> Verdict {
     loop {
         let statuses = statuses(cluster).await;
-        let verdict = evaluate(&statuses, own, cluster_id);
+        let mut verdict = evaluate(&statuses, own, cluster_id);
+        if matches!(verdict, Verdict::Safe(_)) && !has_quorum(cluster).await {
+            verdict = Verdict::NoLeader;
+        }
         if matches!(verdict, Verdict::Safe(_)) || Instant::now() >= until {
             return verdict;
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether a quorum answers the leader now. A leader keeps its role for a while after it has lost
+/// its quorum, and the rebuilt node could then not help to elect another.
+async fn has_quorum(cluster: &Cluster) -> bool {
+    survey(&cluster.client).await.is_ok_and(|report| report.is_none_or(|it| it.has_leader))
 }
 
 /// Fetches the status of every reachable node, starting with the leader. The order matters: a

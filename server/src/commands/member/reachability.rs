@@ -1,9 +1,9 @@
 //! Checks that the reachable voters can still elect a leader and commit after a membership, quorum
 //! or leadership change.
 //!
-//! The checks run on the client side, using the leader's member list. That lets `--force` skip
-//! them, and makes them work against older nodes. Member removals are checked by the leader
-//! instead.
+//! The checks run on the client side, using the leader's member list and a survey of the
+//! members. That lets `--force` skip them, and makes them work against older nodes. Member removals
+//! are checked by the leader instead.
 
 use client::{Client, MemberRole, MemberStatus, Members};
 use ctl::connect::ConnectArgs;
@@ -16,7 +16,7 @@ use support::cluster_report::ClusterReport;
 use support::quorum::{Election, Shortfall, majority};
 use tokio::time::{Instant, sleep};
 
-use super::{CONNECT_GRACE, is_complete, leader_stats, member};
+use super::{CONNECT_GRACE, is_complete, leader_stats, member, survey};
 
 /// The `--force` flag that skips the reachability check.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -115,8 +115,17 @@ pub(super) async fn check_leader_removal(
 }
 
 async fn current_shortfall(client: &Client, change: Change) -> Result<Option<String>, Failure> {
-    let members = client.members().await?;
-    Ok(shortfall(&members, &ClusterReport::from_stats(&leader_stats(client).await?), change))
+    let mut members = client.members().await?;
+    let report = match survey(client).await? {
+        Some(report) => {
+            for MemberStatus { peer, .. } in &mut members.members {
+                peer.connected &= report.running.contains(&peer.node);
+            }
+            report
+        }
+        None => ClusterReport::from_stats(&leader_stats(client).await?),
+    };
+    Ok(shortfall(&members, &report, change))
 }
 
 /// Checks whether enough voters would be reachable after `change`. If too few would be, returns an

@@ -152,6 +152,7 @@ fn others(session: u64) -> Vec<(Need, Request)> {
         (Need::Diagnosis, Request::Status),
         (Need::Diagnosis, Request::Members),
         (Need::Diagnosis, Request::Figures),
+        (Need::Diagnosis, Request::Survey),
         (Need::Administrator, Request::ChangeMembers(MemberChange::Promote { node: 9 })),
         (Need::Administrator, Request::Transfer { node: Some(9) }),
         (Need::Administrator, Request::Compact { revision: 1 }),

@@ -49,13 +49,14 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 51] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 52] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
     (kind::CHANGE_MEMBERS, "change_members", None),
     (kind::TRANSFER, "transfer", None),
     (kind::FIGURES, "figures", None),
+    (kind::SURVEY, "survey", None),
     (kind::PUT, "put", Some(LatencyClass::Write)),
     (kind::DELETE, "delete", Some(LatencyClass::Write)),
     (kind::DELETE_RANGE, "delete_range", Some(LatencyClass::Write)),
