@@ -40,7 +40,7 @@ def wait_until(claim: str, condition: Callable[[], Optional[T]], timeout_s: floa
     return result
 
 
-def retry_until(claim: str, condition: Callable[[], Optional[T]]) -> T:
+def retry_until(claim: str, condition: Callable[[], Optional[T]], timeout_s: float = TIMEOUT_S) -> T:
     """Like `wait_until`, for a condition that raises `Failure` or `OSError` while a server is down."""
 
     def tolerant() -> Optional[T]:
@@ -48,7 +48,7 @@ def retry_until(claim: str, condition: Callable[[], Optional[T]]) -> T:
             return condition()
         return None
 
-    return wait_until(claim, tolerant)
+    return wait_until(claim, tolerant, timeout_s)
 
 
 def print_logs(logs: Iterable[Path]) -> None:

@@ -5,12 +5,13 @@ import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from harness.checks import require, retry_until, wait_until
 from harness.cluster import Cluster, memory_directory
 from harness.processes import WORK, attempt, run
+from harness.servers import Port
 from harness.tools import Unavailable
 
 MIB = 1 << 20
@@ -26,6 +27,7 @@ class Limit:
     volume_bytes: int = 0
     # The limit of the node's own memory cgroup, or 0 for no cgroup.
     cgroup_bytes: int = 0
+    listeners: Sequence[Port] = ()
 
 
 @contextmanager
@@ -55,14 +57,17 @@ def memory_cgroup(limit_bytes: int) -> Path:
     """Creates a cgroup without swap, in which the kernel kills a process that needs more than `limit_bytes`."""
     try:
         group = Path(tempfile.mkdtemp(prefix=f"{WORK.name}-", dir=cgroup_parent()))
-        is_v2 = (group / "memory.max").exists()
-        with (group / ("memory.max" if is_v2 else "memory.limit_in_bytes")).open("r+") as limit:
-            limit.write(str(limit_bytes))
+        set_memory_limit(group, limit_bytes)
     except OSError as error:
         raise Unavailable(f"cannot create a memory cgroup: {error}") from error
-    if (swap := group / ("memory.swap.max" if is_v2 else "memory.swappiness")).exists():
+    if (swap := group / ("memory.swap.max" if (group / "memory.max").exists() else "memory.swappiness")).exists():
         swap.write_text("0")
     return group
+
+
+def set_memory_limit(group: Path, limit_bytes: int) -> None:
+    with (group / ("memory.max" if (group / "memory.max").exists() else "memory.limit_in_bytes")).open("r+") as limit:
+        limit.write(str(limit_bytes))
 
 
 def remove_cgroups(work: Path) -> None:
@@ -80,7 +85,7 @@ class LimitedCluster(Cluster):
     """Nodes that each run under `limit`. The cluster records their peak resident memory."""
 
     def __init__(self, program: str, limit: Limit, size: int = 3) -> None:
-        super().__init__(program, size, limit.flags)
+        super().__init__(program, size, limit.flags, limit.listeners)
         self.limit, self.cgroups = limit, dict[int, Path]()
         self._resources, self._peak_bytes = ExitStack(), 0
 
@@ -133,6 +138,19 @@ class LimitedCluster(Cluster):
                 peaks = re.findall(r"^VmHWM:\s+(\d+) kB$", Path(f"/proc/{process.pid}/status").read_text(), re.MULTILINE)
                 self._peak_bytes = max([self._peak_bytes, *(int(kib) << 10 for kib in peaks)])
         return self._peak_bytes
+
+    def take_peak_bytes(self) -> int:
+        """Returns `peak_bytes`, and starts a new measurement."""
+        peak_bytes, self._peak_bytes = self.peak_bytes(), 0
+        for process in self.processes.values():
+            Path(f"/proc/{process.pid}/clear_refs").write_text("5")
+        return peak_bytes
+
+    def resize(self, cgroup_bytes: int) -> None:
+        """Changes the memory limit of the running nodes."""
+        self.limit = replace(self.limit, cgroup_bytes=cgroup_bytes)
+        for group in self.cgroups.values():
+            set_memory_limit(group, cgroup_bytes)
 
     def _tries_to_replace(self, node: int) -> bool:
         self.require_running()

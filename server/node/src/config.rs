@@ -45,7 +45,7 @@ use layers::Layers;
 pub use layers::{ExplicitValue, Loaded};
 pub(crate) use listen::scheme;
 pub use listen::{ListenAddress, PortKind};
-pub use memory::default_memory_limits;
+pub use memory::MemorySettings;
 pub(crate) use memory::log_cache_bytes;
 pub use origin::Origin;
 pub use settings::{SETTINGS, Setting};
@@ -55,7 +55,7 @@ pub use support::units::{parse_bytes, parse_duration};
 pub(crate) use variables::ignored_variables;
 pub use variables::unknown_variables;
 
-pub use crate::system_memory::cgroup_memory_limit;
+pub use crate::system_memory::SystemMemory;
 
 const MIB: u64 = 1 << 20;
 
@@ -220,7 +220,9 @@ pub struct NodeConfig {
     pub history: Option<HistoryLimits>,
     /// Maximum number of concurrent durable writes, from 1 to 64.
     pub inflight_frames_max: usize,
-    /// The memory budget and the memory limit.
+    /// The settings from which the node derives its memory limits while it runs.
+    pub memory_settings: MemorySettings,
+    /// The memory limits when the configuration was loaded.
     pub memory: MemoryLimits,
     /// Size of the cache for the most recently written part of the log.
     pub recent_bytes_max: usize,
@@ -236,10 +238,6 @@ pub struct NodeConfig {
     pub scrub_bytes_per_second: u64,
     /// Maximum number of concurrent client connections.
     pub connections_max: usize,
-    /// Memory budget for all clients together: in-flight requests and unread responses.
-    pub client_bytes_max: u64,
-    /// Memory budget for the connections, watches, streams and lock waiters of all clients.
-    pub watch_bytes_max: u64,
     /// Requests that take at least this long are logged. Zero disables the slow request log.
     pub slow_request: Duration,
     /// The format of log messages.

@@ -5,7 +5,6 @@
 
 pub mod admin;
 mod alarm;
-mod allocator;
 #[doc(hidden)]
 mod compat;
 pub mod config;
@@ -15,6 +14,7 @@ pub mod insecure_check;
 mod jwt_keys;
 mod lifecycle;
 pub mod log_output;
+mod memory_monitor;
 mod metrics;
 mod notify;
 pub mod outbox;

@@ -33,19 +33,19 @@ pub use self::error::{Ids, NodeError};
 use self::listeners::{Listeners, look_up};
 use self::replica_thread::{CLOSE_TIMEOUT, RunningReplica};
 use crate::admin::{self, Admin, AdminPort};
-use crate::allocator;
 use crate::config::{NodeConfig, PortKind};
 use crate::descriptors;
 use crate::encryption::{Encryption, keyring_for};
 use crate::jwt_keys::JwtKeys;
+use crate::memory_monitor;
 use crate::metrics;
 use crate::notify::{self, Stage};
 use crate::peer::PeerTraffic;
 use crate::ports::Ports;
 use crate::shutdown::Stop;
 
-/// A node uses transparent huge pages only if its memory limit holds this many: 1 GiB on x86-64.
-const HUGE_PAGES_MIN: u64 = 512;
+/// A node uses transparent huge pages only if its memory limit holds this many: 2 GiB on x86-64.
+const HUGE_PAGES_MIN: u64 = 1024;
 
 /// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
 /// verification, the replica restarts and reloads the state from disk.
@@ -75,10 +75,10 @@ fn run_on(
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
     let (clock, counters) =
         (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
-    let budget = Budget::new(config.client_bytes_max).with_watch_bytes_max(config.watch_bytes_max);
-    let budget = Arc::new(budget);
+    let budget = Arc::new(Budget::new(config.memory.request_bytes_max));
     runtime.spawn(Arc::clone(&budget).run_reviews());
-    runtime.spawn(allocator::release_near(config.memory.limit_bytes));
+    let (settings, limits) = (config.memory_settings, config.memory);
+    runtime.spawn(memory_monitor::run(settings, limits, Arc::clone(&budget), Arc::clone(phase)));
     let certificate_expiry = monitor_certificates(runtime.handle(), ports, clock);
     runtime.spawn(admission::adjust_limits(Arc::clone(&budget), Arc::clone(&counters), clock));
     let jwt_keys = JwtKeys::start(&config.jwt, &runtime, clock)?;

@@ -2,15 +2,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
-use replica::{Input, MemorySample};
-use service::budget::Budget;
-use service::inbox::Inbox;
-
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
-/// The caches leave this fraction (1/N) of the machine's or a cgroup's memory free, and at least
+/// Caches and clients leave this fraction (1/N) of the machine's or a cgroup's memory free, and at least
 /// [`MARGIN_BYTES_MIN`].
 const MARGIN_DIVISOR: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
@@ -55,27 +48,33 @@ struct Cgroup {
     controller: &'static Controller,
 }
 
-/// Returns the memory limit of this process's cgroup in bytes, or `None` if there is no limit.
-pub fn cgroup_memory_limit() -> Option<u64> {
-    lowest_limit(&own_cgroups())
+/// The memory of the machine and of this process's cgroups at one time, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SystemMemory {
+    /// The size of the machine's memory; `None` if `/proc` is not mounted.
+    pub machine_bytes: Option<u64>,
+    /// The lowest limit of the cgroup and its ancestors; `None` without a limit.
+    pub cgroup_bytes: Option<u64>,
+    /// How much more memory all of them can spare; negative if one is short.
+    pub spare_bytes: i64,
 }
 
-/// Returns the size of the machine's memory in bytes, or `None` if `/proc` is not mounted.
-pub(crate) fn machine_memory() -> Option<u64> {
-    Some(field(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")? << 10)
-}
+impl SystemMemory {
+    /// Reads the current limits and their use.
+    pub fn read() -> SystemMemory {
+        let text = |path| fs::read_to_string(path).unwrap_or_default();
+        let cgroups = cgroups(&text("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"));
+        SystemMemory::of(&text("/proc/meminfo"), &cgroups)
+    }
 
-/// Regularly reports the clients' memory use and the system's spare memory to the replica.
-pub(crate) async fn monitor(inbox: Arc<Inbox>, budget: Arc<Budget>) {
-    let cgroups = own_cgroups();
-    let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        interval.tick().await;
-        let machine = machine_spare_bytes(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
-        let spare = cgroups.iter().filter_map(Cgroup::spare_bytes).chain(machine).min();
-        let (client_bytes, spare_bytes) = (budget.held_bytes(), spare.unwrap_or(i64::MAX));
-        inbox.push(Input::Memory(MemorySample { client_bytes, spare_bytes }));
+    fn of(meminfo: &str, cgroups: &[Cgroup]) -> SystemMemory {
+        let limited: Vec<_> = cgroups.iter().filter_map(Cgroup::limit_and_spare).collect();
+        let spares = limited.iter().map(|(_, spare)| *spare).chain([machine_spare_bytes(meminfo)]);
+        SystemMemory {
+            machine_bytes: field(meminfo, "MemTotal:").map(|kib| kib << 10),
+            cgroup_bytes: limited.iter().map(|(limit, _)| *limit).min(),
+            spare_bytes: spares.flatten().min().unwrap_or(i64::MAX),
+        }
     }
 }
 
@@ -85,30 +84,18 @@ impl Cgroup {
         number.filter(|number| *number < UNLIMITED)
     }
 
-    fn stat(&self) -> String {
-        fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default()
-    }
-
-    /// Returns the limit at which the kernel kills a process, if there is one.
-    fn max(&self) -> Option<u64> {
-        let inherited = self.controller.inherited_max.and_then(|name| field(&self.stat(), name));
-        let inherited = inherited.filter(|number| *number < UNLIMITED);
-        self.number(self.controller.max).into_iter().chain(inherited).min()
-    }
-
-    /// Returns `None` if the cgroup has no limit.
-    fn spare_bytes(&self) -> Option<i64> {
-        let Controller { high, usage, reclaimable, .. } = *self.controller;
-        let limit = high.and_then(|file| self.number(file)).into_iter().chain(self.max()).min()?;
-        let stat = self.stat();
+    /// Returns the lowest limit at which the kernel throttles or kills a process, and how much of it
+    /// the cgroup can spare. `None` if the cgroup has no limit.
+    fn limit_and_spare(&self) -> Option<(u64, Option<i64>)> {
+        let Controller { max, inherited_max, high, usage, reclaimable } = *self.controller;
+        let stat = fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default();
+        let inherited = inherited_max.and_then(|name| field(&stat, name));
+        let own = high.into_iter().chain([max]).filter_map(|file| self.number(file));
+        let limit = own.chain(inherited.filter(|number| *number < UNLIMITED)).min()?;
         let reclaimable: u64 = reclaimable.iter().filter_map(|name| field(&stat, name)).sum();
-        spare_bytes(limit, self.number(usage)?.saturating_sub(reclaimable))
+        let used = self.number(usage).map(|bytes| bytes.saturating_sub(reclaimable));
+        Some((limit, used.and_then(|used| spare_bytes(limit, used))))
     }
-}
-
-fn own_cgroups() -> Vec<Cgroup> {
-    let lines = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    cgroups(&lines, Path::new("/sys/fs/cgroup"))
 }
 
 /// Returns the memory cgroups named in the text of `/proc/self/cgroup`, with their ancestors.
@@ -129,22 +116,13 @@ fn cgroups(lines: &str, root: &Path) -> Vec<Cgroup> {
     lines.lines().filter_map(of_hierarchy).flatten().collect()
 }
 
-fn lowest_limit(cgroups: &[Cgroup]) -> Option<u64> {
-    cgroups.iter().filter_map(Cgroup::max).min()
-}
-
 fn machine_spare_bytes(meminfo: &str) -> Option<i64> {
     let (total, available) = (field(meminfo, "MemTotal:")?, field(meminfo, "MemAvailable:")?);
     spare_bytes(total << 10, total.saturating_sub(available) << 10)
 }
 
 fn spare_bytes(limit: u64, used: u64) -> Option<i64> {
-    limit.checked_signed_diff(used + margin_bytes(limit))
-}
-
-/// Returns the part of a memory limit that should stay free.
-pub(crate) fn margin_bytes(limit: u64) -> u64 {
-    (limit / MARGIN_DIVISOR).max(MARGIN_BYTES_MIN)
+    limit.checked_signed_diff(used + (limit / MARGIN_DIVISOR).max(MARGIN_BYTES_MIN))
 }
 
 /// Returns the number after `name`, in a text with one name and number per line.
@@ -165,6 +143,10 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         root
+    }
+
+    fn lowest_limit(cgroups: &[Cgroup]) -> Option<u64> {
+        SystemMemory::of("", cgroups).cgroup_bytes
     }
 
     #[test]
@@ -190,7 +172,7 @@ mod tests {
         ]);
         let cgroups = cgroups("4:memory:/ecs/task/container\n", root.path());
         assert_eq!(lowest_limit(&cgroups), Some(512 << 20));
-        assert_eq!(cgroups.iter().filter_map(Cgroup::spare_bytes).min(), Some(447 << 20));
+        assert_eq!(SystemMemory::of("", &cgroups).spare_bytes, 447 << 20);
     }
 
     /// Regression: a container's mount began at its own cgroup, so the path of a nested cgroup did
@@ -202,17 +184,18 @@ mod tests {
         assert_eq!(lowest_limit(&cgroups), Some(1000));
     }
 
+    /// Regression: only the caches obeyed `memory.high`, so the keys grew until the kernel throttled
+    /// the node.
     #[test]
-    fn spare_memory_of_a_cgroup_includes_its_page_cache_and_ends_at_the_throttling_limit() {
+    fn throttling_limit_is_a_limit_and_the_page_cache_is_spare() {
         let root = tree(&[
             ("a/memory.max", "2147483648\n"),
             ("a/memory.high", "1073741824\n"),
             ("a/memory.current", "1073741824\n"),
             ("a/memory.stat", "anon 1\ninactive_file 1048576\nactive_file 3145728\n"),
         ]);
-        let spare: Vec<_> =
-            cgroups("0::/a\n", root.path()).iter().map(Cgroup::spare_bytes).collect();
-        assert_eq!(spare, [Some(-(60 << 20)), None]);
+        let system = SystemMemory::of("", &cgroups("0::/a\n", root.path()));
+        assert_eq!((system.cgroup_bytes, system.spare_bytes), (Some(1 << 30), -(60 << 20)));
     }
 
     #[test]

@@ -346,7 +346,7 @@ mod tests {
 
     use super::purge_limiter::{BACKLOG_STEPS_MAX, EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
     use super::*;
-    use crate::memory::MemoryLimits;
+    use crate::memory_limits::MemoryLimits;
     use crate::testing::{Fixture, entry_of, put_entry};
 
     fn unlimited() -> MemoryBudget {
@@ -535,7 +535,7 @@ mod tests {
     fn delete_far_beyond_the_memory_is_compacted_before_the_regular_check() {
         let ShortLeader { mut node, mut compactor, .. } = ShortLeader::after_delete(33_000);
         compactor.next_check = node.now.plus(CHECK_INTERVAL_US);
-        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        let mut memory = MemoryBudget::new(MemoryLimits::new(2));
         memory.tick(&mut node.cx(), false, 0);
         let revision = node.state.read().revision() + 1;
         let compaction = window_from(revision);
@@ -596,7 +596,7 @@ mod tests {
         let mut node = leader_with_history();
         node.apply(&entry_of(0, &window_from(10)));
         assert!(node.state.read().feed().has_backlog());
-        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        let mut memory = MemoryBudget::new(MemoryLimits::new(2));
         memory.tick(&mut node.cx(), false, 0);
         assert_eq!(Compactor::new(None).due_compaction(&node.cx(), 0, &memory), None);
         node.state.write().drop_backlog();
@@ -611,7 +611,7 @@ mod tests {
         node.apply(&entry_of(0, &Command::Lease(grant)));
         node.apply(&put_entry());
         node.apply(&entry_of(0, &Command::Lease(state::LeaseCommand::Revoke { id: 7 })));
-        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        let mut memory = MemoryBudget::new(MemoryLimits::new(2));
         memory.tick(&mut node.cx(), false, 0);
         let compaction = Compactor::new(None).due_compaction(&node.cx(), 0, &memory);
         assert_eq!(compaction, Some(window_from(23)));
@@ -651,7 +651,7 @@ mod tests {
     #[test]
     fn history_that_exceeds_the_memory_is_compacted_despite_keep_and_pins() {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
-        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
+        let mut memory = MemoryBudget::new(MemoryLimits::new(2));
         memory.tick(&mut node.cx(), false, 0);
         compactor.pin(9);
         let compaction = compactor.due_compaction(&node.cx(), 0, &memory);

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
 use crate::membership::{ClusterView, JoinRequest, KnownNodes, MemberTable};
+use crate::memory_limits::MemoryLimits;
 use crate::peer_message::{LeaseTimer, LeaseTimerRequest, PeerMessage, Sender, SpaceNeed};
 use crate::report::ReportTo;
 
@@ -46,10 +47,34 @@ impl ReplyTo {
 /// Memory use that only the process around the replica can measure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemorySample {
-    /// The memory held for client connections.
-    pub client_bytes: u64,
-    /// How much more memory the machine and the cgroup can spare; negative if they are short.
+    /// The node's limits, which follow those of its cgroup.
+    pub limits: MemoryLimits,
+    /// The resident size of the process.
+    pub resident_bytes: u64,
+    /// The memory that is charged to requests and unread responses.
+    pub request_bytes: u64,
+    /// The current limit on `request_bytes`.
+    pub request_bytes_max: u64,
+    /// The memory that is charged to connections, watches and lock waiters.
+    pub watch_bytes: u64,
+    /// How much more memory the node's limit, its cgroup and the machine can spare; negative if one
+    /// of them is short.
     pub spare_bytes: i64,
+}
+
+#[cfg(any(test, feature = "simulated"))]
+impl MemorySample {
+    /// Returns the sample of a node without clients, on a machine with memory to spare.
+    pub fn idle(limits: MemoryLimits, resident_bytes: u64) -> MemorySample {
+        MemorySample {
+            limits,
+            resident_bytes,
+            request_bytes: 0,
+            request_bytes_max: limits.request_bytes_max,
+            watch_bytes: 0,
+            spare_bytes: i64::MAX,
+        }
+    }
 }
 
 /// An input to the replica.

@@ -45,6 +45,7 @@ mod logs;
 mod members;
 pub mod membership;
 mod memory;
+mod memory_limits;
 mod notifier;
 mod options;
 mod pacer;
@@ -93,7 +94,7 @@ pub use input::{
 pub use latency::LatencyBreakdown;
 pub use members::MemberPolicy;
 pub use membership::KnownNodes;
-pub use memory::MemoryLimits;
+pub use memory_limits::MemoryLimits;
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
 pub use published::Signals;

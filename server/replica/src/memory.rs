@@ -1,80 +1,44 @@
-//! Divides the node's memory budget, and keeps the state within the node's memory limit.
+//! Keeps the state and the caches within the node's [memory limits](MemoryLimits).
 //!
 //! | Condition | Response |
 //! |---|---|
-//! | Always | The caches get the part of the budget that the state and the buffers leave |
+//! | Always | The caches get the part of the budget that the state and the clients leave |
 //! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
-//! | The state exceeds its maximum | The leader compacts history |
+//! | The state exceeds the maximum of any member | The leader compacts history |
 //! | The state exceeds its maximum after a large delete | The purge waits for that compaction |
-//! | The state without its history exceeds it | The leader rejects [growth](crate::quotas) |
+//! | The state without its history exceeds any maximum | The leader rejects [growth](crate::quotas) |
 //! | An incoming snapshot and the state together exceed it | The node asks to discard its state |
 //! | New keys need the memory that a purge is freeing | Applying waits for the end of the purge |
 //! | Writes copy too much during a checkpoint | Its rate limit is lifted; then applying slows |
 //!
-//! Unless the limit is strict, the responses to the state's maximum also require that the system is
-//! short, or that the purge would make it so.
-//!
-//! The sizes are estimates from counts, not the resident size of the process. An allocator keeps
-//! freed memory for a while, so the resident size would reject writes long after a delete.
+//! The state's size is an estimate from counts, which is the same on every member. The resident
+//! size of each process corrects the maximum with which that estimate is compared.
 
 use engine::disk::Disk;
 use parking_lot::RwLock;
-use raft::Micros;
+use raft::{Link, Micros, NodeId};
 use state::{MemoryUsage, State};
 
+use self::correction::{Correction, Measurement};
+use self::members::MemberMemory;
 use crate::checkpointer::Checkpointer;
 use crate::context::Context;
 use crate::input::{MemorySample, Outbox};
+use crate::memory_limits::MemoryLimits;
+use crate::peer_message::MemoryReport;
 use crate::timing::POLL_INTERVAL_US;
 
-/// Memory that nothing accounts for: code, stacks, peer queues and the garbage collector's batch.
-const OVERHEAD_BYTES: u64 = 128 << 20;
+mod correction;
+mod members;
+
 /// The caches leave this fraction (1/N) of the state's size free, for the tree nodes that are
 /// copied during a checkpoint.
 const COPY_DIVISOR: u64 = 4;
-/// Under a strict limit, the caches leave at least this much for clients, which take memory faster
-/// than the caches give it back.
-const CLIENT_BURST_BYTES: u64 = 64 << 20;
-/// The state may not use this fraction (1/N) of the memory limit.
-const RESERVE_DIVISOR: u64 = 8;
-/// Sessions, leases and locks may exceed the state's maximum by this fraction (1/N) of it, up to a
-/// quarter of the smallest reserve.
+/// Sessions, leases and locks may exceed the state's maximum by this fraction (1/N) of its share.
 const HEADROOM_DIVISOR: u64 = 32;
-const HEADROOM_BYTES_MAX: u64 = OVERHEAD_BYTES / 4;
-/// The copies of a checkpoint may use what the state leaves of its maximum, and this fraction (1/N)
-/// of the reserve.
-const COPY_RESERVE_DIVISOR: u64 = 4;
-/// The memory of a purged key's change and tombstone. The allocator may not reuse the key's own
-/// memory for them.
-const PURGED_KEY_BYTES: u64 = 256;
-
-/// The memory that a node may use.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MemoryLimits {
-    /// The caches grow until the node uses this much memory.
-    pub budget_bytes: u64,
-    /// The memory that the node must not exceed; at least `budget_bytes`.
-    pub limit_bytes: u64,
-    /// Whether the limit applies even while the machine and the cgroup have memory to spare. The
-    /// estimate of the state's size is conservative, so a default limit is not strict.
-    pub is_strict: bool,
-}
-
-impl MemoryLimits {
-    /// No limit, apart from the sizes of the caches themselves.
-    pub const NONE: MemoryLimits = MemoryLimits::strict(u64::MAX);
-
-    /// Returns a budget of `bytes` that is also a strict limit.
-    pub const fn strict(bytes: u64) -> MemoryLimits {
-        MemoryLimits { budget_bytes: bytes, limit_bytes: bytes, is_strict: true }
-    }
-
-    /// Returns the most memory that keys, history, sessions and locks may use.
-    pub fn state_bytes_max(&self) -> u64 {
-        let reserve = (self.limit_bytes / RESERVE_DIVISOR).max(OVERHEAD_BYTES);
-        self.limit_bytes - reserve.min(self.limit_bytes / 2)
-    }
-}
+const HEADROOM_BYTES_MAX: u64 = 32 << 20;
+/// Changes below this fraction (1/N) of the state's share neither move its maximum nor are reported.
+const STEP_DIVISOR: u64 = 256;
 
 /// The memory of a running purge. It frees keys all over the allocator's pages, so keys of another
 /// size can reuse that memory only when it ends.
@@ -91,6 +55,14 @@ pub(crate) struct PurgeMemory {
 pub(crate) struct MemoryBudget {
     limits: MemoryLimits,
     state: MemoryUsage,
+    correction: Correction,
+    /// The estimated size at which the state fills its share of this node's memory.
+    bytes_max: u64,
+    members: MemberMemory,
+    /// The member whose maximum is the lowest, with that maximum, unless it is this node.
+    smallest: Option<(u64, NodeId)>,
+    /// The sample that the next tick evaluates.
+    sample: Option<MemorySample>,
     /// The changes that were in memory when `state` was measured, including compacted ones.
     measured_changes: u64,
     /// The memory of a snapshot that is being received.
@@ -103,13 +75,12 @@ pub(crate) struct MemoryBudget {
     /// The size of the recent log writes and the Raft entries in memory.
     log_bytes: u64,
     cache_bytes: u64,
-    /// The cache size that the machine could afford at the last sample.
+    /// The cache size that the node and the machine could afford at the last sample.
     affordable_cache_bytes: u64,
-    /// The memory that the machine could spare at the last sample; negative if it was short.
-    spare_bytes: i64,
     /// The unpurged keys when `state` was measured.
     measured_unpurged: u64,
     is_full: bool,
+    is_any_member_full: bool,
     next_check: Micros,
 }
 
@@ -118,6 +89,11 @@ impl MemoryBudget {
         MemoryBudget {
             limits,
             state: MemoryUsage::default(),
+            correction: Correction::default(),
+            bytes_max: limits.state_bytes_max(),
+            members: MemberMemory::default(),
+            smallest: None,
+            sample: None,
             measured_changes: 0,
             incoming_bytes: 0,
             copy_bytes: 0,
@@ -126,17 +102,19 @@ impl MemoryBudget {
             log_bytes: 0,
             cache_bytes: 0,
             affordable_cache_bytes: u64::MAX,
-            spare_bytes: i64::MAX,
             measured_unpurged: 0,
             is_full: false,
+            is_any_member_full: false,
             next_check: Micros(0),
         }
     }
 
     pub(crate) fn observe(&mut self, sample: MemorySample) {
-        self.client_bytes = sample.client_bytes;
-        self.spare_bytes = sample.spare_bytes;
-        self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
+        self.sample = Some(sample);
+    }
+
+    pub(crate) fn handle_report(&mut self, from: (NodeId, Link), report: MemoryReport) {
+        self.members.record(from, report, self.state.total());
     }
 
     /// Measures the node's memory use if that is due, and resizes the caches. A node that replays its
@@ -153,19 +131,29 @@ impl MemoryBudget {
         // The compaction of a new delete should precede any command that must finish its purge.
         let is_awaited =
             state.unpurged() > self.measured_unpurged && self.is_short_for_purge(&state);
-        if cx.now < self.next_check && !is_awaited {
+        if cx.now < self.next_check && !is_awaited && self.sample.is_none() {
             return;
         }
         self.next_check = cx.now.plus(POLL_INTERVAL_US);
         self.measured_changes = state.retained().map_or(0, |it| it.changes) + state.untrimmed();
         self.measured_unpurged = state.unpurged();
-        self.set_state(state.memory_bytes());
-        if !is_replaying || self.cache_bytes > self.cache_bytes_max() {
-            cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
-        }
+        self.state = state.memory_bytes();
         let status = cx.engine.status();
         self.log_bytes = status.tail_bytes as u64 + cx.raft.cached_bytes();
         self.cache_bytes = status.cached_bytes + status.segment_cache_bytes;
+        if let Some(sample) = self.sample.take() {
+            self.correct(sample);
+        }
+        self.smallest = self.members.lowest(cx).filter(|(bytes, _)| *bytes < self.bytes_max);
+        self.check_fullness();
+        if !is_replaying || self.cache_bytes > self.cache_bytes_max() {
+            cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
+        }
+        drop(state);
+        if self.limits != MemoryLimits::NONE {
+            let own = MemoryReport { used_bytes: self.state.total(), bytes_max: self.bytes_max };
+            self.members.report(cx, own, self.step_bytes());
+        }
     }
 
     /// Limits what writes copy during a checkpoint. Must follow each step of `checkpointer`.
@@ -181,9 +169,8 @@ impl MemoryBudget {
             return;
         };
         let state = state.read();
-        let bytes_max = self.limits.state_bytes_max();
-        let free_bytes = bytes_max.saturating_sub(state.memory_bytes().total())
-            + (self.limits.limit_bytes - bytes_max) / COPY_RESERVE_DIVISOR;
+        let free_bytes =
+            self.bytes_max.saturating_sub(state.memory_bytes().total()) + self.limits.copy_bytes();
         let half = free_bytes / 2;
         let earned =
             u128::from(half) * u128::from(view.covered_bytes) / u128::from(view.bytes_max.max(1));
@@ -206,38 +193,47 @@ impl MemoryBudget {
     /// since it began have taken the memory that was free then.
     pub(crate) fn awaits_purge(&self, state: &State, purge: PurgeMemory) -> bool {
         let usage = state.memory_bytes();
-        let bytes_max = purge.initial_bytes.max(self.limits.state_bytes_max());
+        let bytes_max = purge.initial_bytes.max(self.bytes_max);
         state.unpurged() > 0
-            && self.is_enforced(state.unpurged())
             && usage.keys + usage.other + purge.freed_bytes > bytes_max + self.headroom_bytes()
     }
 
     /// Whether a snapshot of `incoming_bytes` does not fit beside a state of `own_bytes`. A state
     /// within the headroom does not count, because discarding it would free little memory.
     pub(crate) fn is_short_for_snapshot(&self, own_bytes: u64, incoming_bytes: u64) -> bool {
-        self.is_enforced(0)
-            && own_bytes > self.headroom_bytes()
-            && own_bytes.saturating_add(incoming_bytes) > self.limits.state_bytes_max()
+        own_bytes > self.headroom_bytes()
+            && own_bytes.saturating_add(incoming_bytes) > self.bytes_max
     }
 
-    /// Whether the node has no memory for new data.
+    /// Whether this node has no memory for new data.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
-    /// Returns how much memory sessions, leases and locks may take while the node is full.
+    /// Whether this node, or a member that it has a link to, has no memory for new data.
+    pub(crate) fn is_any_member_full(&self) -> bool {
+        self.is_any_member_full
+    }
+
+    /// Returns how much memory sessions, leases and locks may take while a member is full.
     pub(crate) fn headroom_bytes(&self) -> u64 {
         (self.limits.state_bytes_max() / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX)
     }
 
-    /// Returns the reason for which a leader that is full rejects new data.
+    /// Returns the reason for which a leader rejects new data while a member is full.
     pub(crate) fn describe_shortage(&self) -> String {
+        let (node, limit) = match self.smallest {
+            Some((_, node)) => (format!("node {node}"), "its memory limit".to_owned()),
+            None => (
+                "the leader".to_owned(),
+                format!("the memory limit of {}", size(self.limits.limit_bytes)),
+            ),
+        };
         format!(
-            "no memory for new data on the leader: keys, sessions and locks use {}, and may use {} \
-             of the memory limit of {}; delete keys, or raise --memory-max or the memory limit",
+            "no memory for new data on {node}: keys, sessions and locks use {}, and may use {} of \
+             {limit}; delete keys, or raise --memory-max or the memory limit",
             size(self.state.keys + self.state.other),
-            size(self.limits.state_bytes_max()),
-            size(self.limits.limit_bytes),
+            size(self.cluster_bytes_max()),
         )
     }
 
@@ -253,32 +249,20 @@ impl MemoryBudget {
 
     /// Whether the history exceeds the memory that the rest of the state leaves for it.
     pub(crate) fn is_history_too_large(&self) -> bool {
-        self.is_enforced(self.measured_unpurged) && self.state.history > self.history_bytes_max()
+        self.state.history > self.history_bytes_max()
     }
 
     /// Whether the history lacks the memory to retain the deletes of the unpurged keys. Measures
     /// `state` again, because a purge takes tens of MiB between two regular measurements.
     pub(crate) fn is_short_for_purge(&self, state: &State) -> bool {
-        self.is_enforced(state.unpurged())
-            && state.memory_bytes().total() > self.limits.state_bytes_max()
-    }
-
-    /// Whether the state's maximum applies while `unpurged` keys wait to enter the history; see
-    /// [`MemoryLimits::is_strict`].
-    fn is_enforced(&self, unpurged: u64) -> bool {
-        self.limits.is_strict
-            || self.spare_bytes.saturating_sub_unsigned(unpurged * PURGED_KEY_BYTES) < 0
-    }
-
-    fn history_bytes_max(&self) -> u64 {
-        self.limits.state_bytes_max().saturating_sub(self.state.keys + self.state.other)
+        state.memory_bytes().total() > self.bytes_max
     }
 
     /// Returns the budget and its uses as named statistics.
     pub(crate) fn figures(&self) -> [(&'static str, u64); 9] {
         [
             ("out_of_memory", u64::from(self.is_full)),
-            ("state_bytes_max", self.limits.state_bytes_max()),
+            ("state_bytes_max", self.bytes_max),
             ("memory_budget_bytes", self.limits.budget_bytes),
             ("memory_keys_bytes", self.state.keys),
             ("memory_history_bytes", self.state.history),
@@ -289,35 +273,64 @@ impl MemoryBudget {
         ]
     }
 
-    fn set_state(&mut self, state: MemoryUsage) {
-        self.state = state;
-        let (bytes, bytes_max) = (state.keys + state.other, self.limits.state_bytes_max());
-        // Accept data again only somewhat below the maximum, so that the condition does not flap.
-        let threshold = if self.is_full { bytes_max - bytes_max / 64 } else { bytes_max };
-        let is_full = if self.is_full {
-            // New data would have to wait for the purge, and would delay the locks behind it.
-            bytes > threshold || self.measured_unpurged > 0
-        } else {
-            bytes > threshold && self.is_enforced(0)
+    fn correct(&mut self, sample: MemorySample) {
+        self.limits = sample.limits;
+        self.client_bytes = sample.request_bytes + sample.watch_bytes;
+        self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
+        let measured = Measurement {
+            resident_bytes: sample.resident_bytes.saturating_sub(self.cache_bytes),
+            estimated_bytes: self.state.total(),
+            temporary_bytes: sample.request_bytes + self.copy_bytes + self.incoming_bytes,
         };
+        self.correction.update(&self.limits, measured);
+        let bytes_max = self.correction.state_bytes_max(&self.limits);
+        if bytes_max.abs_diff(self.bytes_max) > self.step_bytes() {
+            self.bytes_max = bytes_max;
+        }
+    }
+
+    fn check_fullness(&mut self) {
+        self.is_any_member_full = self.exceeds(self.cluster_bytes_max(), self.is_any_member_full);
+        let is_full = self.exceeds(self.bytes_max, self.is_full);
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => tracing::warn!(
-                bytes,
+                bytes = self.state.keys + self.state.other,
                 limit_bytes = self.limits.limit_bytes,
-                "keys, sessions and locks are near the memory limit: as leader, this node rejects \
-                 new data; delete keys, or raise --memory-max or the memory limit"
+                "keys, sessions and locks are near the memory limit, so the cluster rejects new \
+                 data; delete keys, or raise --memory-max or the memory limit"
             ),
             (true, false) => tracing::info!("memory for new data is available again"),
             (false, false) | (true, true) => {}
         }
     }
 
+    /// Whether the state without its history exceeds `bytes_max`. If it `did` so before, it must
+    /// fall somewhat below that, so that the condition does not flap.
+    fn exceeds(&self, bytes_max: u64, did: bool) -> bool {
+        let bytes = self.state.keys + self.state.other;
+        // New data would have to wait for the purge, and would delay the locks behind it.
+        bytes > bytes_max
+            || did && (bytes > bytes_max - bytes_max / 64 || self.measured_unpurged > 0)
+    }
+
+    fn step_bytes(&self) -> u64 {
+        self.limits.state_bytes_max() / STEP_DIVISOR
+    }
+
+    fn cluster_bytes_max(&self) -> u64 {
+        self.smallest.map_or(self.bytes_max, |(bytes, _)| bytes)
+    }
+
+    fn history_bytes_max(&self) -> u64 {
+        self.cluster_bytes_max().saturating_sub(self.state.keys + self.state.other)
+    }
+
     fn cache_bytes_max(&self) -> u64 {
-        let state = self.state.total() + self.copy_bytes.max(self.state.total() / COPY_DIVISOR);
-        let clients = self.client_bytes.max(CLIENT_BURST_BYTES * u64::from(self.limits.is_strict));
-        let used =
-            (OVERHEAD_BYTES + state + self.log_bytes + clients).saturating_add(self.incoming_bytes);
-        self.limits.budget_bytes.saturating_sub(used).min(self.affordable_cache_bytes)
+        let state = self.state.total();
+        let used = self.correction.apply(state)
+            + self.copy_bytes.max(state / COPY_DIVISOR)
+            + self.incoming_bytes;
+        self.limits.cache_ceiling_bytes().saturating_sub(used).min(self.affordable_cache_bytes)
     }
 }
 
@@ -335,97 +348,72 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Returns a budget of 1,024 MiB, of which the state may use 896 MiB.
+    /// The state's share is 832 MiB, the ceiling is 928 MiB, and requests may use 256 MiB.
+    const LIMITS: MemoryLimits = MemoryLimits::new(1_024 * MIB);
+
     fn budget(keys_mib: u64, history_mib: u64) -> MemoryBudget {
-        let mut budget = MemoryBudget::new(MemoryLimits::strict(1_024 * MIB));
-        budget.set_state(MemoryUsage {
-            keys: keys_mib * MIB,
-            history: history_mib * MIB,
-            other: 0,
-        });
+        let state = MemoryUsage { keys: keys_mib * MIB, history: history_mib * MIB, other: 0 };
+        let mut budget = MemoryBudget { state, ..MemoryBudget::new(LIMITS) };
+        budget.check_fullness();
         budget
     }
 
+    fn sample(resident_mib: u64) -> MemorySample {
+        MemorySample::idle(LIMITS, resident_mib * MIB)
+    }
+
     #[test]
-    fn caches_get_what_the_state_and_the_clients_leave() {
-        let mut budget = budget(300, 100);
-        assert_eq!(budget.cache_bytes_max(), 396 * MIB - CLIENT_BURST_BYTES);
-        budget.observe(MemorySample { client_bytes: 96 * MIB, spare_bytes: i64::MAX });
-        assert_eq!(budget.cache_bytes_max(), 300 * MIB);
-        budget.observe(MemorySample { client_bytes: 512 * MIB, spare_bytes: i64::MAX });
-        assert_eq!(budget.cache_bytes_max(), 0);
+    fn caches_get_what_the_process_and_the_clients_leave() {
+        let mut budget = MemoryBudget { cache_bytes: 100 * MIB, ..budget(300, 100) };
+        assert_eq!(budget.cache_bytes_max(), 172 * MIB);
+        budget.correct(sample(550));
+        assert_eq!(budget.cache_bytes_max(), 122 * MIB);
     }
 
     #[test]
     fn caches_leave_room_for_a_snapshot_and_for_the_copies_of_a_checkpoint() {
         let budget =
             MemoryBudget { incoming_bytes: 100 * MIB, copy_bytes: 150 * MIB, ..budget(300, 100) };
-        assert_eq!(budget.cache_bytes_max(), 246 * MIB - CLIENT_BURST_BYTES);
+        assert_eq!(budget.cache_bytes_max(), 22 * MIB);
     }
 
     #[test]
     fn caches_shrink_by_the_shortfall_of_the_machine() {
         let mut budget = MemoryBudget { cache_bytes: 500 * MIB, ..budget(0, 0) };
-        budget.observe(MemorySample { client_bytes: 0, spare_bytes: -(200 << 20) });
+        budget.correct(MemorySample { spare_bytes: -(200 << 20), ..sample(500) });
         assert_eq!(budget.cache_bytes_max(), 300 * MIB);
     }
 
     #[test]
     fn history_is_compacted_before_data_is_rejected() {
-        assert_eq!(budget(796, 100).changes_max(1 << 20), None);
-        let short = budget(796, 200);
+        assert_eq!(budget(732, 100).changes_max(1 << 20), None);
+        let short = budget(732, 200);
         assert_eq!(short.changes_max(1 << 20), Some((1 << 20) / 8 * 3));
         assert!(!short.is_full());
-        assert_eq!(budget(897, 1).changes_max(1_000), Some(0));
+        assert_eq!(budget(833, 1).changes_max(1_000), Some(0));
     }
 
     /// Regression test: a measurement from before a compaction caused a second compaction, which
     /// ignored the revisions that backups had pinned.
     #[test]
     fn compacted_changes_do_not_count_against_the_retained_ones() {
-        let budget = MemoryBudget { measured_changes: 1 << 20, ..budget(796, 200) };
+        let budget = MemoryBudget { measured_changes: 1 << 20, ..budget(732, 200) };
         assert_eq!(budget.changes_max(1 << 19), None);
         assert_eq!(budget.changes_max(3 << 18), Some((1 << 20) / 8 * 3));
     }
 
     #[test]
-    fn default_limit_applies_only_once_the_system_is_short() {
-        let mut budget =
-            MemoryBudget::new(MemoryLimits { is_strict: false, ..MemoryLimits::strict(MIB) });
-        let responses = [1, -1].map(|spare_bytes| {
-            budget.observe(MemorySample { client_bytes: 0, spare_bytes });
-            budget.set_state(MemoryUsage { keys: MIB, history: 1, other: 0 });
-            (budget.is_full(), budget.changes_max(1))
-        });
-        assert_eq!(responses, [(false, None), (true, Some(0))]);
-    }
-
-    /// Regression: the history of a large delete was compacted only after its purge had taken the
-    /// last memory of the cgroup.
-    #[test]
-    fn default_limit_applies_before_a_purge_makes_the_system_short() {
-        let mut budget =
-            MemoryBudget::new(MemoryLimits { is_strict: false, ..MemoryLimits::strict(MIB) });
-        budget.observe(MemorySample { client_bytes: 0, spare_bytes: 1 << 20 });
-        budget.set_state(MemoryUsage { keys: MIB, history: 1, other: 0 });
-        let responses = [0, 1].map(|excess| {
-            budget.measured_unpurged = MIB / PURGED_KEY_BYTES + excess;
-            (budget.is_full(), budget.changes_max(1))
-        });
-        assert_eq!(responses, [(false, None), (false, Some(0))]);
-    }
-
-    #[test]
     fn node_stays_full_until_enough_is_deleted() {
-        let mut budget = budget(897, 0);
+        let mut budget = budget(833, 0);
         let reason = budget.describe_shortage();
         assert!(
-            reason.contains("use 897 MiB, and may use 896 MiB of the memory limit of 1024 MiB")
+            reason.contains("use 833 MiB, and may use 832 MiB of the memory limit of 1024 MiB")
         );
-        let are_full = [896, 880].map(|mib| {
-            budget.set_state(MemoryUsage { keys: mib * MIB, ..MemoryUsage::default() });
-            budget.is_full()
+        let are_full = [832, 816].map(|mib| {
+            budget.state.keys = mib * MIB;
+            budget.check_fullness();
+            (budget.is_full(), budget.is_any_member_full())
         });
-        assert_eq!(are_full, [true, false]);
+        assert_eq!(are_full, [(true, true), (false, false)]);
     }
 }

@@ -6,7 +6,7 @@ use crate::compactor::HistoryLimits;
 use crate::error::StateReloads;
 use crate::members::MemberPolicy;
 use crate::membership::ClusterId;
-use crate::memory::MemoryLimits;
+use crate::memory_limits::MemoryLimits;
 use crate::tuning::Tuning;
 
 /// The configuration of a replica.

@@ -192,6 +192,8 @@ pub enum PeerMessage {
     Clock(ClockReport),
     /// Tests a link between two of the leader's peers. Since version 8.
     LinkProbe(LinkProbe),
+    /// Reports the sender's memory, on a new link and when it changes. Since version 8.
+    Memory(MemoryReport),
     /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
     /// sent only to nodes that support feature level `HISTORY_LEVEL`.
     Relay {
@@ -231,6 +233,15 @@ pub struct LinkProbe {
     pub round: Round,
     /// The first receiver.
     pub via: NodeId,
+}
+
+/// The estimated size of a node's state, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryReport {
+    /// The current size.
+    pub used_bytes: u64,
+    /// The size at which the node's memory is full.
+    pub bytes_max: u64,
 }
 
 /// The handshake message: the sender's identity and its view of the cluster.

@@ -117,6 +117,11 @@ impl Scheduler {
         }
     }
 
+    /// Changes the limit on the commands that wait.
+    pub(crate) fn limit_queue(&mut self, bytes_max: u64) {
+        self.cost_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+    }
+
     pub(crate) fn queue_bytes_max(&self) -> usize {
         self.cost_max
     }

@@ -233,6 +233,7 @@ impl Context {
             | PeerMessage::Health(_)
             | PeerMessage::Clock(_)
             | PeerMessage::LinkProbe(_)
+            | PeerMessage::Memory(_)
             | PeerMessage::Relay { .. }
             | PeerMessage::Relayed { .. } => {}
         }

@@ -135,6 +135,7 @@ impl Counters {
             | PeerMessage::Health(_)
             | PeerMessage::Clock(_)
             | PeerMessage::LinkProbe(_)
+            | PeerMessage::Memory(_)
             | PeerMessage::Relayed { .. } => {}
         }
     }

@@ -105,8 +105,8 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         }
         "inflight-frames-max" => config.inflight_frames_max.to_string(),
         "connections-max" => config.connections_max.to_string(),
-        "watch-bytes-max" => size(config.watch_bytes_max),
-        "client-bytes-max" => size(config.client_bytes_max),
+        "watch-bytes-max" => size(config.memory.watch_bytes_max),
+        "client-bytes-max" => size(config.memory.request_bytes_max),
         "slow-request" => format!("{}ms", config.slow_request.as_millis()),
         "log-format" => config.log_format.to_string(),
         "tick-ms" => config.tick_ms.to_string(),

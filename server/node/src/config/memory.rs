@@ -1,10 +1,10 @@
-//! Derives the memory budget and the default history limits from the system's memory.
+//! Derives the memory limits and the default history limits from the system's memory.
 
 use replica::{HistoryLimits, MemoryLimits};
 use support::units::parse_bytes;
 
 use super::MIB;
-use crate::system_memory::{cgroup_memory_limit, machine_memory};
+use crate::system_memory::SystemMemory;
 
 /// The smallest value of `--memory-max`.
 const MEMORY_BYTES_MIN: u64 = 256 << 20;
@@ -19,44 +19,77 @@ const HISTORY_DIVISOR: u64 = 8;
 const CHANGES_MIN: u64 = 100_000;
 /// By default, each cache of log data may use the budget divided by this number.
 const LOG_CACHE_DIVISOR: u64 = 32;
-/// By default, a node with a strict limit accepts one connection for this much of it.
+/// By default, a node accepts one connection for this much of its limit.
 const LIMIT_BYTES_PER_CONNECTION: u64 = 128 << 10;
 
-/// Returns the memory limits of a node without `--memory-max`.
-pub fn default_memory_limits() -> MemoryLimits {
-    limits_for(machine_memory(), cgroup_memory_limit())
+/// The operator's memory settings, from which a running node derives its limits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemorySettings {
+    pub(super) max: Option<MemoryMax>,
+    pub(super) cache_bytes_max: Option<usize>,
+    pub(super) client_bytes_max: Option<u64>,
+    pub(super) watch_bytes_max: Option<u64>,
 }
 
-/// Parses `--memory-max`: a size, which is a strict limit, or a percentage of the default limits.
-pub(super) fn parse_memory_limits(text: &str) -> Result<MemoryLimits, String> {
-    let limits = if let Some(percent) = text.strip_suffix('%') {
-        let percent = percent.parse().ok().filter(|percent| (1..=100).contains(percent));
-        percent.map(|percent| share_of(default_memory_limits(), percent))
+/// The value of `--memory-max`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum MemoryMax {
+    Bytes(u64),
+    /// A percentage of the default limit and budget.
+    Percent(u64),
+}
+
+impl MemorySettings {
+    /// Returns the limits on `system`. No setting raises the limit above that of the system.
+    ///
+    /// The default budget is at most half of the machine, which other processes share.
+    pub fn limits(&self, system: &SystemMemory) -> MemoryLimits {
+        let SystemMemory { machine_bytes, cgroup_bytes, .. } = *system;
+        let lowest = |machine: Option<u64>| machine.into_iter().chain(cgroup_bytes).min();
+        let limit = lowest(machine_bytes).unwrap_or(u64::MAX);
+        let budget = lowest(machine_bytes.map(|bytes| bytes / 2));
+        let budget = budget.unwrap_or(FALLBACK_BUDGET_BYTES) / MIB * MIB;
+        let [limit, budget] = match self.max {
+            None => [limit, budget],
+            Some(MemoryMax::Bytes(bytes)) => [bytes.min(limit); 2],
+            Some(MemoryMax::Percent(percent)) => [limit, budget].map(|it| share_of(it, percent)),
+        };
+        // An explicit cache size overrides the default budget, but not the limit.
+        let has_large_cache = self.cache_bytes_max.is_some_and(|bytes| bytes as u64 > budget);
+        let default = MemoryLimits::new(if limit < u64::MAX { limit } else { budget });
+        MemoryLimits {
+            limit_bytes: limit,
+            budget_bytes: if has_large_cache { limit } else { budget },
+            request_bytes_max: self.client_bytes_max.unwrap_or(default.request_bytes_max),
+            watch_bytes_max: self.watch_bytes_max.unwrap_or(default.watch_bytes_max),
+        }
+    }
+
+    /// Returns the size that `--memory-max` names, unless it is absent or a percentage.
+    pub fn bytes_max(&self) -> Option<u64> {
+        let Some(MemoryMax::Bytes(bytes)) = self.max else { return None };
+        Some(bytes)
+    }
+}
+
+/// Parses `--memory-max`.
+pub(super) fn parse_memory_max(text: &str) -> Result<MemoryMax, String> {
+    let max = if let Some(percent) = text.strip_suffix('%') {
+        percent.parse().ok().filter(|percent| (1..=100).contains(percent)).map(MemoryMax::Percent)
     } else {
         let bytes =
             parse_bytes(text).map_err(|it| format!("{it}; or a percentage from 1% to 100%"))?;
-        (bytes >= MEMORY_BYTES_MIN).then(|| MemoryLimits::strict(bytes))
+        (bytes >= MEMORY_BYTES_MIN).then_some(MemoryMax::Bytes(bytes))
     };
-    limits.ok_or_else(|| "a size of at least 256MiB, or a percentage from 1% to 100%".to_owned())
+    max.ok_or_else(|| "a size of at least 256MiB, or a percentage from 1% to 100%".to_owned())
 }
 
-/// Scales the budget and the limit. An unknown limit stays unknown.
-fn share_of(limits: MemoryLimits, percent: u64) -> MemoryLimits {
-    let share = |bytes: u64| match bytes {
+/// Scales a limit. An unknown limit stays unknown.
+fn share_of(bytes: u64, percent: u64) -> u64 {
+    match bytes {
         u64::MAX => bytes,
         bytes => (bytes / MIB * percent / 100 * MIB).max(bytes.min(MEMORY_BYTES_MIN)),
-    };
-    let (budget_bytes, limit_bytes) = (share(limits.budget_bytes), share(limits.limit_bytes));
-    MemoryLimits { budget_bytes, limit_bytes, ..limits }
-}
-
-/// The budget is three quarters of a cgroup's limit, which is meant for this node, and at most half
-/// of the machine, which other processes share.
-fn limits_for(machine: Option<u64>, cgroup: Option<u64>) -> MemoryLimits {
-    let shares = [machine.map(|bytes| bytes / 2), cgroup.map(|bytes| bytes / 4 * 3)];
-    let budget_bytes = shares.into_iter().flatten().min().unwrap_or(FALLBACK_BUDGET_BYTES);
-    let limit_bytes = machine.into_iter().chain(cgroup).min().unwrap_or(u64::MAX);
-    MemoryLimits { budget_bytes: budget_bytes / MIB * MIB, limit_bytes, is_strict: false }
+    }
 }
 
 /// Returns the size of a cache of log data: `bytes_max`, or less if the budget is small.
@@ -64,16 +97,7 @@ pub(crate) fn log_cache_bytes(limits: MemoryLimits, bytes_max: u64) -> u64 {
     bytes_max.min(limits.budget_bytes / LOG_CACHE_DIVISOR / MIB * MIB)
 }
 
-/// Returns the default of `--watch-bytes-max`. Small nodes get a smaller fraction, because the fixed
-/// costs of the process take more of their memory.
-pub(super) fn watch_bytes_max(limits: MemoryLimits) -> u64 {
-    let bytes =
-        if limits.limit_bytes < u64::MAX { limits.limit_bytes } else { limits.budget_bytes };
-    let share = (bytes / 8).max(bytes.saturating_sub(1 << 30) / 4);
-    (share / MIB).clamp(16, 1 << 20) * MIB
-}
-
-/// Returns how many connections a node with a strict limit of `limit_bytes` accepts by default.
+/// Returns how many connections a node with a limit of `limit_bytes` accepts by default.
 pub(super) fn connections_max(limit_bytes: u64) -> usize {
     usize::try_from(limit_bytes / LIMIT_BYTES_PER_CONNECTION).unwrap_or(usize::MAX)
 }
@@ -97,28 +121,42 @@ pub(super) fn history_limits_for(memory_bytes: u64, serves_etcd: bool) -> Histor
 mod tests {
     use super::*;
 
-    #[test]
-    fn budget_is_a_share_of_the_cgroup_or_the_machine() {
-        let gib = |machine: Option<u64>, cgroup: Option<u64>| {
-            let limits = limits_for(machine.map(|it| it << 30), cgroup.map(|it| it << 30));
-            (limits.budget_bytes >> 30, limits.limit_bytes >> 30)
-        };
-        assert_eq!(gib(Some(16), None), (8, 16));
-        assert_eq!(gib(Some(16), Some(4)), (3, 4));
-        assert_eq!(gib(Some(16), Some(64)), (8, 16));
-        assert_eq!(gib(None, None), (1, u64::MAX >> 30));
+    /// Returns the limits with the flag `max`, and with these MiB in the machine and the cgroup.
+    fn limits(max: Option<&str>, machine: Option<u64>, cgroup: Option<u64>) -> MemoryLimits {
+        let max = max.map(|text| parse_memory_max(text).unwrap());
+        let [machine_bytes, cgroup_bytes] = [machine, cgroup].map(|mib| mib.map(|mib| mib * MIB));
+        let system = SystemMemory { machine_bytes, cgroup_bytes, spare_bytes: 0 };
+        MemorySettings { max, ..MemorySettings::default() }.limits(&system)
     }
 
-    /// Regression: `dev` gave its nodes strict limits, which rejected data that fit in memory.
+    fn mib(limits: MemoryLimits) -> (u64, u64) {
+        (limits.budget_bytes / MIB, limits.limit_bytes / MIB)
+    }
+
     #[test]
-    fn percentage_scales_the_default_limits_and_is_not_strict() {
-        let mib = |limits: MemoryLimits| (limits.budget_bytes >> 20, limits.limit_bytes >> 20);
-        assert_eq!(mib(share_of(limits_for(Some(16 << 30), None), 25)), (2_048, 4_096));
-        assert_eq!(mib(share_of(limits_for(Some(1 << 30), None), 1)), (256, 256));
-        assert_eq!(share_of(limits_for(None, None), 50).limit_bytes, u64::MAX);
-        assert!(!parse_memory_limits("33%").unwrap().is_strict);
+    fn limit_is_the_lowest_of_the_flag_the_cgroup_and_the_machine() {
+        assert_eq!(mib(limits(None, Some(16_000), None)), (8_000, 16_000));
+        assert_eq!(mib(limits(None, Some(16_000), Some(4_000))), (4_000, 4_000));
+        assert_eq!(mib(limits(None, Some(16_000), Some(64_000))), (8_000, 16_000));
+        assert_eq!(mib(limits(None, None, None)), (1_024, u64::MAX / MIB));
+        assert_eq!(mib(limits(Some("1GiB"), Some(16_000), Some(4_000))), (1_024, 1_024));
+        assert_eq!(mib(limits(Some("1GiB"), Some(16_000), Some(512))), (512, 512));
+    }
+
+    /// Regression: in a cgroup of 256 MiB, requests could use 512 MiB.
+    #[test]
+    fn pool_for_requests_is_the_same_for_a_cgroup_and_for_the_flag() {
+        let both = [limits(None, Some(16_000), Some(256)), limits(Some("256MiB"), None, None)];
+        assert_eq!(both.map(|limits| limits.request_bytes_max / MIB), [64, 64]);
+    }
+
+    #[test]
+    fn percentage_scales_the_default_limits() {
+        assert_eq!(mib(limits(Some("25%"), Some(16_000), None)), (2_000, 4_000));
+        assert_eq!(mib(limits(Some("1%"), Some(1_024), None)), (256, 256));
+        assert_eq!(limits(Some("50%"), None, None).limit_bytes, u64::MAX);
         for invalid in ["0%", "101%", "-1%", "%", "1.5%", "255MiB"] {
-            assert!(parse_memory_limits(invalid).is_err(), "{invalid}");
+            assert!(parse_memory_max(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -127,17 +165,8 @@ mod tests {
     fn small_node_keeps_less_history_and_log_data() {
         let changes = [256 << 20, 512 << 20].map(|bytes| history_limits_for(bytes, true).changes);
         assert_eq!(changes, [100_000, 349_525]);
-        let cache = |bytes| log_cache_bytes(MemoryLimits::strict(bytes), 64 << 20) >> 20;
+        let cache = |bytes| log_cache_bytes(MemoryLimits::new(bytes), 64 << 20) >> 20;
         assert_eq!([384 << 20, 8 << 30].map(cache), [12, 64]);
-    }
-
-    #[test]
-    fn share_for_watches_grows_with_the_memory() {
-        let mib = |limits| watch_bytes_max(limits) >> 20;
-        assert_eq!(mib(MemoryLimits::strict(256 << 20)), 32);
-        assert_eq!(mib(limits_for(None, None)), 128);
-        // Ten million ZooKeeper watches on distinct paths of 55 bytes take 4,187 MiB.
-        assert_eq!(mib(limits_for(Some(24 << 30), None)), 5_888);
     }
 
     #[test]

@@ -7,19 +7,17 @@ use std::time::Duration;
 
 use engine::disk::offline::OfflineDisk;
 use replica::{HistoryLimits, MemoryLimits};
-use service::budget::Budget;
 use support::address::{is_local, is_name, wildcard_of};
 
 use super::api_tls::ApiTlsFiles;
 use super::etcd::{EtcdConfig, default_urls};
 use super::jwt::JwtConfig;
 use super::listen::PortKind;
-use super::memory::{
-    connections_max, default_memory_limits, history_limits_for, log_cache_bytes, watch_bytes_max,
-};
+use super::memory::{MemorySettings, connections_max, history_limits_for, log_cache_bytes};
 use super::tls_files::TlsFiles;
 use super::zookeeper::ZooKeeperConfig;
 use super::{FEED_BYTES_OF_DISK, FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NodeConfig};
+use crate::system_memory::SystemMemory;
 
 mod etcd;
 mod general;
@@ -107,11 +105,7 @@ pub(super) struct Draft {
     value_bytes_max: Option<usize>,
     history_changes_max: Option<u64>,
     history_bytes_max: Option<u64>,
-    memory: Option<MemoryLimits>,
     recent_bytes_max: Option<usize>,
-    cache_bytes_max: Option<usize>,
-    client_bytes_max: Option<u64>,
-    watch_bytes_max: Option<u64>,
     connections_max: Option<usize>,
     tls: TlsFiles,
     etcd_tls: ApiTlsFiles,
@@ -151,6 +145,7 @@ impl Default for Draft {
             space_bytes_max: 0,
             history: Some(general::automatic_history()),
             inflight_frames_max: 4,
+            memory_settings: MemorySettings::default(),
             memory: MemoryLimits::NONE,
             recent_bytes_max: 32 << 20,
             cache_bytes_max: 0,
@@ -158,8 +153,6 @@ impl Default for Draft {
             clean_bytes_per_second: 8 << 20,
             scrub_bytes_per_second: 4 << 20,
             connections_max: 10_000,
-            client_bytes_max: Budget::BYTES_MAX_DEFAULT,
-            watch_bytes_max: 0,
             slow_request: Duration::from_millis(500),
             log_format: LogFormat::Text,
             tick_ms: 10,
@@ -182,11 +175,7 @@ impl Default for Draft {
             value_bytes_max: None,
             history_changes_max: None,
             history_bytes_max: None,
-            memory: None,
             recent_bytes_max: None,
-            cache_bytes_max: None,
-            client_bytes_max: None,
-            watch_bytes_max: None,
             connections_max: None,
             tls: TlsFiles::default(),
             etcd_tls: ApiTlsFiles::default(),
@@ -280,29 +269,20 @@ impl Draft {
     /// Resolves the memory budget and the limits of its parts.
     fn resolve_memory(&mut self, conflicts: &mut Vec<String>) {
         let config = &mut self.config;
-        config.memory = self.memory.unwrap_or_else(default_memory_limits);
-        let strict_bytes =
-            if config.memory.is_strict { config.memory.limit_bytes } else { u64::MAX };
+        config.memory = config.memory_settings.limits(&SystemMemory::read());
         let budget = usize::try_from(config.memory.budget_bytes).unwrap_or(usize::MAX);
-        config.cache_bytes_max = self.cache_bytes_max.unwrap_or(budget);
-        if config.cache_bytes_max > budget {
-            // An explicit cache size overrides the default budget, but not the limit.
-            config.memory.budget_bytes = config.memory.limit_bytes;
-        }
+        config.cache_bytes_max = config.memory_settings.cache_bytes_max.unwrap_or(budget);
         let recent = log_cache_bytes(config.memory, config.recent_bytes_max as u64);
         let recent = usize::try_from(recent).expect("at most the default size");
         config.recent_bytes_max = self.recent_bytes_max.unwrap_or(recent);
-        if config.recent_bytes_max as u64 > strict_bytes / 2 {
+        if config.recent_bytes_max as u64 > config.memory.limit_bytes / 2 {
             conflicts.push(
                 "--recent-bytes-max exceeds half of --memory-max: remove it, because this cache \
                  does not shrink when memory is short"
                     .to_owned(),
             );
         }
-        config.client_bytes_max =
-            self.client_bytes_max.unwrap_or(config.client_bytes_max.min(strict_bytes / 4));
-        config.watch_bytes_max = self.watch_bytes_max.unwrap_or(watch_bytes_max(config.memory));
-        let affordable = config.connections_max.min(connections_max(strict_bytes));
+        let affordable = config.connections_max.min(connections_max(config.memory.limit_bytes));
         config.connections_max = self.connections_max.unwrap_or(affordable);
     }
 }

@@ -351,7 +351,7 @@ fn memory_limit_bounds_the_other_memory_settings() {
         let flags = [("memory-max", "256MiB".to_owned()), ("recent-bytes-max", recent.to_owned())];
         NodeConfig::load(None, |_| None, &flags)
     };
-    assert_eq!(load("1MiB").unwrap().client_bytes_max, 64 << 20);
+    assert_eq!(load("1MiB").unwrap().memory.request_bytes_max, 64 << 20);
     assert!(load("1GiB").unwrap_err().to_string().contains("exceeds half of --memory-max"));
 }
 

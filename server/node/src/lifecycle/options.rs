@@ -140,7 +140,7 @@ pub(super) fn replica_options(
         cluster_id: record.founding.cluster_id(),
         seed: u64::from_le_bytes(random()?),
         memory: config.memory,
-        queue_bytes_max: usize::try_from(config.client_bytes_max).unwrap_or(usize::MAX),
+        queue_bytes_max: usize::try_from(config.memory.request_bytes_max).unwrap_or(usize::MAX),
         member_policy: member_policy(config),
         stale_reads_max: config.stale_reads_max.map(micros),
         reloads,

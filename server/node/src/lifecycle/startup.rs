@@ -42,7 +42,6 @@ use crate::notify::{self, Stage};
 use crate::outbox::NetworkOutbox;
 use crate::peer::{Links, PeerEvent, PeerTraffic};
 use crate::ports::Ports;
-use crate::system_memory;
 
 /// Holds the storage engine of a stopped replica and the lock on the data directory. The engine is
 /// dropped before the lock.
@@ -201,8 +200,6 @@ impl Startup {
         // Record a first event-loop iteration, so that the liveness probe does not count startup as
         // a stall.
         counters.requests.begin_turn(self.clock.now());
-        let monitor = system_memory::monitor(Arc::clone(&self.inbox), Arc::clone(&budget));
-        let monitor = runtime.spawn(monitor);
         let clock = self.clock;
         let options = ServiceOptions {
             clock: Box::new(move || clock.now()),
@@ -235,7 +232,6 @@ impl Startup {
         let event_loop = tokio::spawn(event_loop.drive(Box::new(replica)));
         let (result, engine) =
             *event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        monitor.abort();
         let is_missing_files = engine.health().is_missing_files;
         directory.engine = Some(engine);
         if is_missing_files {

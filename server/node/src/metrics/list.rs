@@ -286,7 +286,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_writes_refused",
         kind: Kind::Gauge,
         labels: &[],
-        help: "1 if writes that add data are rejected, otherwise 0. `holdfast_condition` names the cause: a full disk, a leader's full memory, missing data files or an etcd alarm",
+        help: "1 if writes that add data are rejected, otherwise 0. `holdfast_condition` names the cause: a full disk, a member's full memory, missing data files or an etcd alarm",
         read: |snapshot| from_report(snapshot, |it| u64::from(it.conditions.refuse_writes())),
     },
     Metric {

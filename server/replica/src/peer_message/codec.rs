@@ -10,7 +10,7 @@ use raft::{
 
 use super::fields::{log_id, put_log_id, put_string, put_u64};
 use super::forward::{Forward, ForwardReply};
-use super::{ClockReport, Hello, LinkProbe, PeerMessage};
+use super::{ClockReport, Hello, LinkProbe, MemoryReport, PeerMessage};
 use crate::log_store::{kind_code, kind_of};
 use crate::membership::{ADDRESS_BYTES_MAX, ClusterView, InitialMembership, Member, MemberTable};
 
@@ -60,6 +60,7 @@ pub(super) enum FrameKind {
     Health = 52,
     Clock = 53,
     LinkProbe = 54,
+    Memory = 55,
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm per message")]
@@ -201,6 +202,11 @@ pub(super) fn encode_body(
                 put_u64(body, number);
             }
             FrameKind::LinkProbe
+        }
+        PeerMessage::Memory(report) => {
+            put_u64(body, report.used_bytes);
+            put_u64(body, report.bytes_max);
+            FrameKind::Memory
         }
         PeerMessage::Relay { id, relay } => {
             put_u64(body, *id);
@@ -438,6 +444,10 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     if is(FrameKind::Clock) {
         let (wall_ms, cluster_ms) = (reader.u64(WHAT)?, reader.u64(WHAT)?);
         return Ok(PeerMessage::Clock(ClockReport { wall_ms, cluster_ms }));
+    }
+    if is(FrameKind::Memory) {
+        let (used_bytes, bytes_max) = (reader.u64(WHAT)?, reader.u64(WHAT)?);
+        return Ok(PeerMessage::Memory(MemoryReport { used_bytes, bytes_max }));
     }
     if is(FrameKind::Relayed) {
         let id = reader.u64(WHAT)?;

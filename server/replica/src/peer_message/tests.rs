@@ -117,7 +117,7 @@ fn samples() -> Vec<PeerMessage> {
 }
 
 /// Returns the messages that versions 6 to 8 have added, each with its kind, version and body in hex.
-fn later_samples() -> [(PeerMessage, &'static str); 9] {
+fn later_samples() -> [(PeerMessage, &'static str); 10] {
     [
         (
             PeerMessage::SnapshotAck { send: SendId(6), offset: 4096, reuse_upto: 9 },
@@ -160,6 +160,10 @@ fn later_samples() -> [(PeerMessage, &'static str); 9] {
                 via: NodeId(3),
             }),
             "3608 0100000000000000020000000000000002010000000000000300000000000000",
+        ),
+        (
+            PeerMessage::Memory(super::MemoryReport { used_bytes: 258, bytes_max: 3 }),
+            "3708 02010000000000000300000000000000",
         ),
     ]
 }

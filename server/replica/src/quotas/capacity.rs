@@ -1,4 +1,4 @@
-//! Decides which commands a leader admits while its memory is full or disk space is low.
+//! Decides which commands a leader admits while a member's memory is full or disk space is low.
 //!
 //! Such a *shortage* is a full quota on all keys. Sessions, leases and locks still get a *headroom*
 //! beyond what the state used when this leader detected the shortage.
@@ -101,7 +101,7 @@ impl CapacityGuard {
         command: &[u8],
         (need, claimant): (SpaceNeed, Option<Claimant>),
     ) -> Option<Error> {
-        if !is_disk_full && !memory.is_full() || need == SpaceNeed::Frees {
+        if !is_disk_full && !memory.is_any_member_full() || need == SpaceNeed::Frees {
             return None;
         }
         self.check(cx, memory, is_disk_full, command, claimant)
@@ -268,7 +268,9 @@ impl CapacityGuard {
 impl Resource {
     fn is_short(self, memory: &MemoryBudget, is_disk_full: bool) -> bool {
         match self {
-            Resource::Memory => memory.is_full() && !mutant::is(Mutant::MemoryLimitIgnored),
+            Resource::Memory => {
+                memory.is_any_member_full() && !mutant::is(Mutant::MemoryLimitIgnored)
+            }
             Resource::Disk => is_disk_full,
         }
     }

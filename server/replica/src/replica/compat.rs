@@ -13,7 +13,7 @@ use super::{
 use crate::error::StateReloads;
 use crate::input::Outbox;
 use crate::members::MemberPolicy;
-use crate::memory::MemoryLimits;
+use crate::memory_limits::MemoryLimits;
 
 #[doc(hidden)]
 impl<D: Disk, O: Outbox> Replica<D, O> {

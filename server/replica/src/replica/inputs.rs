@@ -78,7 +78,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     self.reads.open_lease(reply_to, request);
                 }
             }
-            Input::Memory(sample) => self.memory.observe(sample),
+            Input::Memory(sample) => {
+                self.scheduler.limit_queue(sample.request_bytes_max);
+                self.memory.observe(sample);
+            }
             Input::Status(reply_to) => {
                 let status = Box::new(self.node_status());
                 self.out.answer(reply_to, Answer::Status(status));
@@ -295,6 +298,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.clock.handle_report(&context!(self), (from, link), report);
             }
             PeerMessage::LinkProbe(probe) => handle_probe(&mut context!(self), from, probe),
+            PeerMessage::Memory(report) => self.memory.handle_report((from, link), report),
             PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
             PeerMessage::Relayed { id, relayed } if Forwarder::is_stop(id, &relayed) => {
                 self.forwarder.handle_stop(&mut context!(self), from, link);

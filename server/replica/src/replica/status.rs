@@ -106,7 +106,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// See [`Report::refuses_data`].
     fn refuses_data(&self) -> bool {
         refuses_growth(&self.raft, &self.engine)
-            || (self.memory.is_full() && self.raft.role() == RoleKind::Leader)
+            || (self.memory.is_any_member_full() && self.raft.role() == RoleKind::Leader)
     }
 
     /// Returns the conditions under which this node refuses writes or cannot vote, and those of

@@ -220,7 +220,7 @@ fn restart_keeps_the_cache_within_the_memory_limit() {
     let (mut cluster, leader) = Cluster::led_with(|settings| {
         (settings.tuning.run_changes, settings.checkpoint_interval_bytes) = (4, 1 << 30);
         (settings.engine.caches_segments, settings.engine.cache_bytes_max) = (true, 64 << 20);
-        settings.memory = MemoryLimits::strict(128 << 20);
+        settings.memory = MemoryLimits { budget_bytes: 0, ..MemoryLimits::new(128 << 20) };
     });
     cluster.await_state(leader, |state| state.level() >= FEED_LEVEL);
     for _ in 0..300 {

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use protocol::{ErrorCode, Operation};
-use replica::{Answer, MemoryLimits, ReplicaError};
+use replica::peer_message::{MemoryReport, PeerMessage};
+use replica::{Answer, Input, MemoryLimits, MemorySample, ReplicaError};
 use state::{Command, HISTORY_LEVEL, Origin, Outcome, State, encode_operations};
 
 use crate::cluster::Cluster;
 
-const LIMITS: MemoryLimits = MemoryLimits::strict(256 << 10);
+const LIMITS: MemoryLimits = MemoryLimits::new(256 << 10);
 
 fn key(number: u32) -> Bytes {
     Bytes::from(format!("{number:0500}"))
@@ -36,13 +37,73 @@ fn leader_near_its_limit_rejects_new_keys_until_keys_are_deleted() {
     cluster.run_until(|_| is_compacted().then_some(()));
 }
 
+/// Reports that a node has `limits`, and that its process uses `extra_bytes` besides its state.
+fn measure(cluster: &mut Cluster, id: u64, limits: MemoryLimits, extra_bytes: u64) {
+    let resident_bytes = cluster.read(id, State::memory_bytes).total() + extra_bytes;
+    cluster.push(id, Input::Memory(MemorySample::idle(limits, resident_bytes)));
+    cluster.advance_seconds(1);
+}
+
+/// Writes keys of 4,000 bytes until the leader refuses one. Returns its reason, and the MiB of keys.
+fn fill(cluster: &mut Cluster, leader: u64) -> (String, u64) {
+    let first = cluster.read(leader, State::keys);
+    for batch in (first..first + 10_000).step_by(25) {
+        let put = |number| Operation::put(format!("{number:04000}"), "");
+        let puts: Vec<_> = (batch..batch + 25).map(put).collect();
+        let command = Command::Transaction { operations: encode_operations(&puts) };
+        if let Answer::Error(error) = cluster.execute(leader, &command) {
+            return (error.message, cluster.read(leader, State::memory_bytes).keys >> 20);
+        }
+        cluster.advance(60);
+    }
+    panic!("the leader refuses nothing");
+}
+
+/// Regression: the limit applied to an estimate, and the kernel killed a node that used more. A
+/// changed limit had no effect until a restart.
+#[test]
+fn leader_refuses_keys_when_its_resident_size_fills_its_current_limit() {
+    let (mut cluster, leader) = Cluster::led();
+    measure(&mut cluster, leader, MemoryLimits::new(256 << 20), 150 << 20);
+    let (reason, mib) = fill(&mut cluster, leader);
+    assert!(reason.contains("on the leader") && mib == 10, "{mib} MiB: {reason}");
+    measure(&mut cluster, leader, MemoryLimits::new(512 << 20), 370 << 20);
+    assert_eq!(fill(&mut cluster, leader).1, 14);
+}
+
+/// Regression: only the leader's limit refused writes, so a follower with less memory was killed.
+#[test]
+fn leader_refuses_keys_while_a_linked_follower_is_full() {
+    let (mut cluster, leader) = Cluster::led();
+    let follower = leader % 3 + 1;
+    measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 150 << 20);
+    let (reason, mib) = fill(&mut cluster, leader);
+    assert!(reason.contains(&format!("on node {follower}")) && mib == 10, "{mib} MiB: {reason}");
+    cluster.disconnect(follower);
+    cluster.advance_seconds(1);
+    assert!(put(&mut cluster, leader, 0));
+}
+
+#[test]
+fn lagging_follower_with_room_does_not_stop_the_writes() {
+    let (mut cluster, leader) = Cluster::led();
+    let follower = leader % 3 + 1;
+    measure(&mut cluster, leader, MemoryLimits::new(256 << 20), 150 << 20);
+    fill(&mut cluster, leader);
+    measure(&mut cluster, leader, MemoryLimits::new(256 << 20), 0);
+    let report = MemoryReport { used_bytes: 0, bytes_max: 8 << 20 };
+    cluster.deliver(follower, leader, PeerMessage::Memory(report));
+    cluster.advance_seconds(1);
+    assert!(put(&mut cluster, leader, 0));
+}
+
 /// Regression: every node moved the deleted keys into the history before the leader compacted it,
 /// which doubled their memory.
 #[test]
 fn delete_of_all_keys_of_a_full_cluster_is_purged_only_as_fast_as_it_is_freed() {
     const TURN_KEYS: u64 = 64;
     let (mut cluster, leader) = Cluster::led_with(|settings| {
-        settings.memory = MemoryLimits::strict(1 << 20);
+        settings.memory = MemoryLimits::new(1 << 20);
         settings.tuning.turn_keys = TURN_KEYS;
     });
     cluster.await_state(leader, |state| state.level() >= HISTORY_LEVEL);
@@ -77,7 +138,7 @@ fn delete_of_all_keys_of_a_full_cluster_is_purged_only_as_fast_as_it_is_freed() 
 /// purged the deleted keys. The new keys could not reuse their memory, and the kernel killed it.
 #[test]
 fn follower_frees_deleted_keys_before_it_applies_the_writes_that_reuse_their_memory() {
-    let limits = MemoryLimits::strict(1 << 20);
+    let limits = MemoryLimits::new(1 << 20);
     let (mut cluster, leader) = Cluster::led_with(|settings| {
         (settings.memory, settings.tuning.turn_keys) = (limits, 64);
     });
@@ -105,7 +166,7 @@ fn follower_frees_deleted_keys_before_it_applies_the_writes_that_reuse_their_mem
 }
 
 /// The state may use 2 MiB, and the copies of a checkpoint another 512 KiB.
-const COPY_LIMITS: MemoryLimits = MemoryLimits::strict(4 << 20);
+const COPY_LIMITS: MemoryLimits = MemoryLimits::new(4 << 20);
 
 fn put_all(numbers: impl Iterator<Item = u32>) -> Command {
     let puts: Vec<_> = numbers.map(|it| Operation::put(format!("key/{it:05}"), "")).collect();

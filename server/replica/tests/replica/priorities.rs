@@ -84,15 +84,14 @@ fn preferred_node_with_a_hung_disk_gets_no_transfer_in_an_idle_cluster() {
 /// Regression: leadership moved to a voter that stored every entry, but had no memory for new data.
 #[test]
 fn preferred_node_that_runs_out_of_memory_while_it_waits_gets_no_transfer() {
-    let memory = MemoryLimits { limit_bytes: 1, is_strict: false, ..MemoryLimits::NONE };
-    let (mut cluster, leader) = Cluster::led_with(|settings| settings.memory = memory);
+    let (mut cluster, leader) = Cluster::led();
     let preferred = leader % 3 + 1;
     set_priority(&mut cluster, preferred, 10);
     cluster.put(leader);
     for _ in 0..25 * SECOND_US / STEP_US {
         cluster.step_by(STEP_US).expect("no fault is fatal");
     }
-    cluster.push(preferred, Input::Memory(MemorySample { client_bytes: 0, spare_bytes: -1 }));
+    cluster.push(preferred, Input::Memory(MemorySample::idle(MemoryLimits::new(1), 1 << 20)));
     assert_eq!(seconds_until_led_by(&mut cluster, preferred), None);
     // A full node stays full until its state shrinks, or until it restarts with memory to spare.
     cluster.restart(preferred);

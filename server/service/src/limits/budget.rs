@@ -14,6 +14,8 @@
 //! requests. When a pool exceeds its limit by 4 MiB, `reclaim` closes the connections of the
 //! largest holders. That frees their buffers, but not their requests in flight.
 //!
+//! The node [resizes](Budget::resize) both pools to the memory that it has left.
+//!
 //! While rule 1 applies, a check reads only atomics, and a charge is updated at most once per
 //! batch.
 
@@ -101,7 +103,7 @@ impl From<Pool> for Limit {
 #[derive(Debug)]
 pub struct Budget {
     /// The limit and the charged bytes of each [`Pool`].
-    bytes_max: [u64; 2],
+    bytes_max: [AtomicU64; 2],
     held: [AtomicU64; 2],
     connections: AtomicU64,
     holders: Mutex<BTreeMap<u64, Weak<Holder>>>,
@@ -126,7 +128,7 @@ impl Budget {
     /// Creates a budget of `bytes_max` bytes for requests, and a quarter as much for watches.
     pub fn new(bytes_max: u64) -> Budget {
         Budget {
-            bytes_max: [bytes_max, bytes_max / 4],
+            bytes_max: [bytes_max, bytes_max / 4].map(AtomicU64::new),
             held: Default::default(),
             connections: 0.into(),
             holders: Mutex::default(),
@@ -141,11 +143,10 @@ impl Budget {
         }
     }
 
-    /// Sets the limit of [`Pool::Watches`].
-    #[must_use]
-    pub fn with_watch_bytes_max(mut self, bytes_max: u64) -> Budget {
-        self.bytes_max[Pool::Watches as usize] = bytes_max;
-        self
+    /// Changes the limit of a pool. If the pool then exceeds it, the largest holders are evicted.
+    pub fn resize(&self, pool: Pool, bytes_max: u64) {
+        self.bytes_max[pool as usize].store(bytes_max, Ordering::Relaxed);
+        self.enforce(pool.into());
     }
 
     /// Returns the bytes in use, in both pools.
@@ -173,7 +174,7 @@ impl Budget {
     /// Returns the limit of one pool in bytes.
     #[inline]
     pub fn pool_bytes_max(&self, pool: Pool) -> u64 {
-        self.bytes_max[pool as usize]
+        self.bytes_max[pool as usize].load(Ordering::Relaxed)
     }
 
     /// Returns the number of unanswered requests.

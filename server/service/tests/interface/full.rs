@@ -59,7 +59,7 @@ fn is_refused<T>(result: Result<T, Error>) -> bool {
 /// Returns a cluster with 2,000 records under `log/`.
 fn with_records(resource: Resource) -> Cluster {
     let memory = match resource {
-        Resource::Memory => MemoryLimits::strict(8 << 20),
+        Resource::Memory => MemoryLimits::new(8 << 20),
         Resource::Disk => MemoryLimits::NONE,
     };
     let mut cluster = Cluster::with_settings(3, Settings { memory, ..Settings::default() });

@@ -1,6 +1,6 @@
-//! Reports the memory budget, and checks it against the memory of the machine and the cgroup.
+//! Reports how the node divides its memory limit.
 
-use node::config::{NodeConfig, cgroup_memory_limit, default_memory_limits};
+use node::config::{NodeConfig, SystemMemory};
 
 use super::finding::Finding;
 
@@ -9,36 +9,35 @@ const BASE_BYTES: u64 = 160 << 20;
 
 /// Checks the memory of this process. A node that runs as a service may have a different limit.
 pub(super) fn memory(config: &NodeConfig) -> Finding {
-    let finding = grade(config, default_memory_limits().limit_bytes);
-    match cgroup_memory_limit() {
+    let (memory, finding) = (config.memory, grade(config));
+    let finding = finding.with_metric("budget_bytes", memory.budget_bytes);
+    match SystemMemory::read().cgroup_bytes {
         Some(limit) => finding.with_metric("limit_bytes", limit),
         None => finding,
     }
 }
 
-/// `system_bytes` is the memory of the machine or the cgroup, whichever is less.
-fn grade(config: &NodeConfig, system_bytes: u64) -> Finding {
-    let (budget, limit) = (config.memory.budget_bytes, config.memory.limit_bytes);
-    let needed = BASE_BYTES + config.recent_bytes_max as u64 + config.client_bytes_max;
+fn grade(config: &NodeConfig) -> Finding {
+    let memory = config.memory;
+    let needed = BASE_BYTES + config.recent_bytes_max as u64 + memory.request_bytes_max;
     let text = format!(
         "the budget is {} MiB of {} MiB; clients may use {} MiB, and the caches get what is left; \
-         the state may grow to {} MiB before new data is rejected",
-        budget >> 20,
-        system_bytes >> 20,
-        config.client_bytes_max >> 20,
-        config.memory.state_bytes_max() >> 20,
+         the process may grow to {} MiB before new data is rejected",
+        memory.budget_bytes >> 20,
+        memory.limit_bytes >> 20,
+        memory.request_bytes_max >> 20,
+        memory.state_bytes_max() >> 20,
     );
-    let finding = if limit > system_bytes {
-        let advice = "the kernel may kill the node before it rejects data: lower --memory-max";
+    let finding = if config.memory_settings.bytes_max() > Some(memory.limit_bytes) {
+        let advice = "the machine or the cgroup has less than --memory-max, so its limit applies";
         Finding::warning("memory", text, advice)
-    } else if limit < needed {
-        let advice = "the node may exceed its memory under load: raise the limit, or lower \
-                      --client-bytes-max";
+    } else if memory.limit_bytes < needed {
+        let advice = "clients get less than --client-bytes-max under load: raise the limit";
         Finding::warning("memory", text, advice)
     } else {
         Finding::ok("memory", text)
     };
-    finding.with_metric("needed_bytes", needed).with_metric("budget_bytes", budget)
+    finding.with_metric("needed_bytes", needed)
 }
 
 #[cfg(test)]
@@ -47,14 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn budget_beyond_the_system_or_below_the_buffers_is_a_warning() {
-        let grade_of = |client_bytes_max: &str, system_bytes| {
-            let flags = [("memory-max", "1GiB"), ("client-bytes-max", client_bytes_max)];
+    fn limit_beyond_the_system_or_below_the_buffers_is_a_warning() {
+        let grade_of = |memory_max: &str, client_bytes_max: &str| {
+            let flags = [("memory-max", memory_max), ("client-bytes-max", client_bytes_max)];
             let flags = flags.map(|(flag, value)| (flag, value.to_owned()));
-            grade(&NodeConfig::load(None, |_| None, &flags).unwrap(), system_bytes).grade
+            grade(&NodeConfig::load(None, |_| None, &flags).unwrap()).grade
         };
-        assert_eq!(grade_of("256MiB", 1 << 30), Grade::Ok);
-        assert_eq!(grade_of("256MiB", 1 << 29), Grade::Warning);
-        assert_eq!(grade_of("1GiB", 1 << 30), Grade::Warning);
+        assert_eq!(grade_of("1GiB", "256MiB"), Grade::Ok);
+        assert_eq!(grade_of("1000000GiB", "256MiB"), Grade::Warning);
+        assert_eq!(grade_of("1GiB", "1GiB"), Grade::Warning);
     }
 }

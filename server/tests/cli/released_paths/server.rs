@@ -62,7 +62,7 @@ fn config() {
         NodeConfig: id listen peer_listen admin_listen metrics_listen advertise data peers join tls
         insecure io value_bytes_max checkpoint_interval_bytes slot_bytes space_bytes_max history
         inflight_frames_max recent_bytes_max cache_bytes_max clean_below_percent
-        clean_bytes_per_second scrub_bytes_per_second connections_max client_bytes_max slow_request
+        clean_bytes_per_second scrub_bytes_per_second connections_max slow_request
         log_format tick_ms heartbeat_ms lease_reads election_timeout_ms client_threads spin_us
         recovery_threads
     }

@@ -38,14 +38,14 @@ impl Sizes {
             let client_bytes_max = Budget::BYTES_MAX_DEFAULT;
             let queue_bytes_max = usize::try_from(client_bytes_max).unwrap_or(usize::MAX);
             let memory = match plan.capacity.map(|capacity| capacity.resource) {
-                Some(Resource::Memory) => MemoryLimits::strict(CapacityPlan::MEMORY_BYTES),
+                Some(Resource::Memory) => MemoryLimits::new(CapacityPlan::MEMORY_BYTES),
                 Some(Resource::Disk) | None => MemoryLimits::NONE,
             };
             return Sizes { memory, disk_bytes, client_bytes_max, queue_bytes_max };
         }
         Sizes {
             // The state may use half of a small limit.
-            memory: MemoryLimits::strict(2 * STATE_BYTES_MAX),
+            memory: MemoryLimits::new(2 * STATE_BYTES_MAX),
             disk_bytes,
             client_bytes_max: if variant.is_multiple_of(3) { 2 << 20 } else { 256 << 10 },
             queue_bytes_max: 64 << 10,

@@ -7,7 +7,7 @@ use support::units::parse_duration;
 use super::Setting;
 use super::values::{memory, number, path, peers, size, staleness, switch};
 use crate::config::listen::parse_list;
-use crate::config::memory::parse_memory_limits;
+use crate::config::memory::parse_memory_max;
 
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
@@ -254,12 +254,14 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "memory-max",
         value_name: "SIZE|N%",
-        help: "Memory limit for keys, history, caches and clients: at least 256MiB, or a percentage \
-               of the default, which applies only while the system is short of memory. Near the \
-               limit, the node first shrinks its caches, then compacts history, and then rejects \
-               new data [default: the machine's memory or the cgroup limit; the caches \
-               then grow only to half of the machine's memory, or 3/4 of the cgroup limit]",
-        set: |draft, text| parse_memory_limits(text).map(|limits| draft.memory = Some(limits)),
+        help: "Memory limit of the whole process: at least 256MiB, or a percentage of the default. \
+               A lower cgroup limit takes precedence. Near the limit, the node first shrinks its \
+               caches and its clients' memory, then compacts history, and then rejects new data \
+               [default: the cgroup limit or the machine's memory; the caches then grow only to \
+               half of the machine's memory]",
+        set: |draft, text| {
+            parse_memory_max(text).map(|max| draft.config.memory_settings.max = Some(max))
+        },
     },
     Setting {
         flag: "history",
@@ -308,7 +310,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         flag: "connections-max",
         value_name: "N",
         help: "Maximum number of client connections. The node lowers it if the open file limit is \
-               too low [default: 10000, or one per 128KiB of --memory-max if that is fewer]",
+               too low [default: 10000, or one per 128KiB of the memory limit if that is fewer]",
         set: |draft, text| {
             number(text, 1..=1_000_000).map(|count| draft.connections_max = Some(count))
         },
@@ -316,20 +318,23 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "client-bytes-max",
         value_name: "SIZE",
-        help: "Memory limit for in-flight requests and unread responses. At the limit the node \
-               slows, rejects or disconnects the clients that hold the most [default: 512MiB, or \
-               1/4 of --memory-max if that is smaller]",
+        help: "Memory limit for in-flight requests and unread responses; a nearly full node \
+               lowers it. At the limit the node slows, rejects or disconnects the clients that \
+               hold the most [default: 512MiB, or 1/4 of the memory limit if that is smaller]",
         set: |draft, text| {
-            size(text, 16 << 20..=1 << 40).map(|bytes| draft.client_bytes_max = Some(bytes))
+            size(text, 16 << 20..=1 << 40)
+                .map(|bytes| draft.config.memory_settings.client_bytes_max = Some(bytes))
         },
     },
     Setting {
         flag: "watch-bytes-max",
         value_name: "SIZE",
         help: "Memory limit for client connections and their watches, streams and pending lock \
-               acquisitions [default: 1/8 of the memory limit, or 1/4 of its part above 1GiB]",
+               acquisitions; a nearly full node lowers it [default: 1/8 of the memory limit, or \
+               1/4 of its part above 1GiB]",
         set: |draft, text| {
-            size(text, 16 << 20..=1 << 40).map(|bytes| draft.watch_bytes_max = Some(bytes))
+            size(text, 16 << 20..=1 << 40)
+                .map(|bytes| draft.config.memory_settings.watch_bytes_max = Some(bytes))
         },
     },
     Setting {
@@ -411,7 +416,9 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "SIZE",
         help: "Maximum memory for caching values; 0 disables the caches. They shrink when memory is \
                short [default: what the memory budget leaves]",
-        set: |draft, text| memory(text).map(|bytes| draft.cache_bytes_max = Some(bytes)),
+        set: |draft, text| {
+            memory(text).map(|bytes| draft.config.memory_settings.cache_bytes_max = Some(bytes))
+        },
     },
     Setting {
         flag: "clean-below-percent",

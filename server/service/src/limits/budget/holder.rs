@@ -66,6 +66,8 @@ pub(super) struct Record {
 pub(super) struct Group {
     party: Party,
     pub(super) held: Mutex<Held>,
+    /// The party's part of [`Budget::heavy`], which changes only under the lock of `held`.
+    heavy: [AtomicU64; 2],
 }
 
 /// Counts of a connection's requests and bytes.
@@ -134,7 +136,7 @@ impl Budget {
     fn group_of(&self, party: Party) -> Arc<Group> {
         let mut parties = self.parties.lock();
         parties.get(&party).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let group = Arc::new(Group { party: party.clone(), held: Mutex::default() });
+            let group = Arc::new(Group { party: party.clone(), ..Group::default() });
             parties.insert(party, Arc::downgrade(&group));
             group
         })
@@ -143,11 +145,12 @@ impl Budget {
     /// Replaces the part `before` of a party's memory with `after`.
     fn charge_group(&self, group: &Group, before: Held, after: Held) {
         let mut held = group.held.lock();
-        let earlier = *held;
         held.replace(before, after);
         for pool in Pool::ALL {
-            let heavy = |held: Held| held.of(pool).saturating_sub(self.light_bytes_max(pool));
-            count(&self.heavy[pool as usize], &mut heavy(earlier), heavy(*held));
+            let (own, heavy) = (&group.heavy[pool as usize], &self.heavy[pool as usize]);
+            let now = held.of(pool).saturating_sub(self.light_bytes_max(pool));
+            count(heavy, &mut own.load(Relaxed), now);
+            own.store(now, Relaxed);
         }
     }
 }

@@ -171,7 +171,8 @@ fn stalled_holder_yields_to_a_refused_client_and_a_moving_one_does_not() {
 /// Regression test: idle watches used up the memory that requests need.
 #[test]
 fn watches_have_their_own_limit_at_which_the_largest_watcher_yields() {
-    let budget = Arc::new(Budget::new(16 << 20).with_watch_bytes_max(64 << 20));
+    let budget = Arc::new(Budget::new(16 << 20));
+    budget.resize(Pool::Watches, 64 << 20);
     let large = client(&budget, None, watches(62 * MIB));
     assert!(!large.has_room(Pool::Watches, 1) && large.has_room(Pool::Requests, 14 * MIB));
     let mut smaller = Reservation::new(&budget);
@@ -225,4 +226,14 @@ fn requests_blocked_by_their_client_do_not_fill_the_queue() {
     assert!(!first.is_queue_full(9) && first.is_queue_full(10));
     drop(first);
     assert_eq!(budget.requests(), 0);
+}
+
+#[test]
+fn heavy_party_is_released_whole_after_a_resize() {
+    let budget = Arc::new(Budget::new(64 << 20));
+    let mut heavy = Reservation::new(&budget);
+    heavy.hold(20 << 20);
+    budget.resize(Pool::Requests, 128 << 20);
+    drop(heavy);
+    assert_eq!(budget.heavy[Pool::Requests as usize].load(Ordering::Relaxed), 0);
 }
