@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SendError, Sender};
 use std::thread::{self, JoinHandle};
 
+use parking_lot::Mutex;
+
 use super::in_flight::{Job, Resume};
 use crate::disk::data_dir::DataDir;
 use crate::disk::signal::Signal;
@@ -23,7 +25,8 @@ pub(super) struct Worker {
 
 struct Thread {
     jobs: Sender<(usize, Job)>,
-    results: Receiver<(usize, Resume)>,
+    /// The mutex only makes the disk `Sync`.
+    results: Mutex<Receiver<(usize, Resume)>>,
     handle: JoinHandle<()>,
 }
 
@@ -45,7 +48,7 @@ impl Worker {
 
     /// Returns the result of a finished job.
     pub(super) fn take_result(&self) -> Option<(usize, Resume)> {
-        self.thread.as_ref()?.results.try_recv().ok()
+        self.thread.as_ref()?.results.lock().try_recv().ok()
     }
 
     /// Waits for the queued jobs, and returns the indices of all whose result was not taken.
@@ -53,7 +56,7 @@ impl Worker {
         let Some(Thread { jobs, results, handle }) = self.thread.take() else { return Vec::new() };
         drop(jobs);
         drop(handle.join());
-        results.try_iter().map(|(index, _)| index).collect()
+        results.into_inner().try_iter().map(|(index, _)| index).collect()
     }
 
     fn start(&self) -> Option<Thread> {
@@ -68,6 +71,6 @@ impl Worker {
             }
         };
         let handle = thread::Builder::new().name("disk-worker".to_owned()).spawn(work).ok()?;
-        Some(Thread { jobs, results, handle })
+        Some(Thread { jobs, results: Mutex::new(results), handle })
     }
 }
