@@ -140,7 +140,7 @@ fn leader_with_a_wrong_clock_is_named_and_expires_nothing() {
 /// Regression: a node that had just fallen silent counted as reachable until its link timed out.
 #[test]
 fn quorum_is_raised_only_if_the_voters_answer_after_the_command() {
-    let mut cluster = Cluster::start(layout(3));
+    let cluster = Cluster::start(layout(3));
     wait::until("node 1 leads", || cluster.elect_first());
     cluster.pause(3);
     cluster.run(1, &words("member quorum 3")).expect(1, &["node 3 is unreachable"]);
