@@ -201,5 +201,9 @@ impl<D: Disk> Disk for Refusing<D> {
         }
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        self.disk.unused_bytes()
+    }
+
     forward_queries!(disk);
 }

@@ -541,3 +541,16 @@ fn full_disk_error_from_a_directory_sync_is_fatal() {
     world.disk.fail_next(OpKind::SyncDir, ErrorKind::StorageFull);
     assert!((0..500).any(|_| world.turn().is_err()));
 }
+
+/// Regression: one wrapper of the disk did not forward the query, so the unused space was always
+/// unknown.
+#[test]
+fn engine_reports_the_space_below_its_size_limit() {
+    let space_bytes_max = 64 * SLOT_BYTES;
+    let mut world = World::new(72, Options { space_bytes_max, ..options() }, SimFaults::none());
+    world.open_and_check("first open");
+    world.append_entries(1, 1, 100_000);
+    world.settle();
+    let unused_bytes = world.engine().unused_bytes().expect("the directory has a size limit");
+    assert!((1..space_bytes_max).contains(&unused_bytes), "{unused_bytes} bytes");
+}
