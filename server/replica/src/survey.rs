@@ -92,6 +92,8 @@ impl Survey {
             pairs.filter(|(one, other)| one < other && !self.has_crossed(cx, *one, *other));
         report.unreachable.extend(silent.map(|(one, other)| (one.0, other.0)));
         report.running = up.iter().map(|id| id.0).collect();
+        // A recovering member answers, but counts toward no quorum.
+        up.retain(|id| !cx.raft.peers().any(|peer| peer.id == *id && peer.is_in_doubt));
         report.has_leader = membership.commits(&up);
     }
 }

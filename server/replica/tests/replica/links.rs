@@ -156,6 +156,22 @@ fn survey_reports_only_the_members_and_links_that_answer() {
     assert_eq!(survey(&mut cluster, leader).running, [leader, one].into());
 }
 
+/// Regression: a recovering voter counted toward the leader's quorum, so `member rebuild` could put
+/// a second node of three into recovery.
+#[test]
+fn survey_finds_no_quorum_that_needs_a_recovering_voter() {
+    let (mut cluster, leader, [rebuilt, stopped]) = settled(Cluster::led().0);
+    cluster.crash(stopped);
+    cluster.close_links(stopped);
+    cluster.rebuild(rebuilt);
+    cluster.run_until(|cluster| {
+        cluster.node(leader).raft().peers().any(|peer| peer.is_in_doubt).then_some(())
+    });
+    let report = survey(&mut cluster, leader);
+    assert_eq!(report.running, [leader, rebuilt].into());
+    assert!(!report.has_leader);
+}
+
 /// Returns a cluster with automatic replacement, its leader, a follower, and a follower whose links
 /// are closed.
 fn with_lost_member() -> (Cluster, u64, [u64; 2]) {
