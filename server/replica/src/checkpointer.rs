@@ -17,7 +17,7 @@
 //! | 3 | The older checkpoint is deleted, with the log that only it needs |
 //!
 //! A node that restarts from a checkpoint without those changes fetches its window from a peer. The
-//! only member of a cluster has none, so its last checkpoint before a shutdown includes them.
+//! only member of a cluster has none, so its checkpoints include them once a shutdown is requested.
 
 use engine::disk::Disk;
 use engine::{CheckpointInfo, CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
@@ -121,6 +121,9 @@ pub(crate) struct Checkpointer {
     needs_space: bool,
     /// Whether the next checkpoint is the last one before shutdown.
     is_last_requested: bool,
+    /// Whether a shutdown was requested. The node serves its clients for a while after the final
+    /// checkpoint, so a lack of space can still start another one.
+    is_stopping: bool,
     /// The rate limiter of the running checkpoint; `None` if the checkpoint is urgent.
     limiter: Option<RateLimiter>,
     /// No checkpoint starts before this monotonic time.
@@ -154,6 +157,7 @@ impl Checkpointer {
             is_awaited: false,
             needs_space: false,
             is_last_requested: false,
+            is_stopping: false,
             limiter: None,
             retry_at,
             space_failures: 0,
@@ -207,16 +211,20 @@ impl Checkpointer {
     /// checkpoint is due, and lifts the rate limit.
     pub(crate) fn request_last(&mut self) {
         self.is_last_requested = true;
+        self.is_stopping = true;
     }
 
     /// Whether the final checkpoint is needed whatever the log's size, because a restart would
     /// otherwise lose the window. Like any checkpoint, it needs a new entry.
     pub(crate) fn must_save_window(&self) -> bool {
-        self.is_last_of_cluster() && (self.lacks_history || self.omits_history)
+        self.is_last_requested
+            && self.is_stopping_alone()
+            && (self.lacks_history || self.omits_history)
     }
 
-    fn is_last_of_cluster(&self) -> bool {
-        self.is_last_requested && self.rotation.is_alone()
+    /// Whether checkpoints include the history even on a low disk, because no peer has it.
+    fn is_stopping_alone(&self) -> bool {
+        self.is_stopping && self.rotation.is_alone()
     }
 
     /// Sets this node's rank among the members, after the membership has changed.
@@ -312,7 +320,7 @@ impl Checkpointer {
             // it does over runs.
             let is_low = cx.engine.space_level() != SpaceLevel::Plenty;
             self.omits_history =
-                self.space_failures >= 2 || is_large && is_low && !self.is_last_of_cluster();
+                self.space_failures >= 2 || is_large && is_low && !self.is_stopping_alone();
             let kept = cx.engine.checkpoints();
             self.history_shares.retain(|(index, _)| kept.iter().any(|it| it.at.index == *index));
             if is_large && !self.omits_history {
@@ -573,6 +581,21 @@ mod tests {
         assert!(!checkpointer.may_encode(&node.engine, node.now)(1));
         checkpointer.done();
         assert!(!checkpointer.should_start(&node.cx(), ready));
+    }
+
+    /// Regression: while a single node drained its clients, a checkpoint without the history could
+    /// replace the one that had just saved the window.
+    #[test]
+    fn only_member_keeps_its_history_in_checkpoints_after_the_final_one() {
+        let ((mut node, ready), mut checkpointer) =
+            (with_applied_entry(), Checkpointer::new(1 << 30));
+        checkpointer.lacks_history = true;
+        checkpointer.request_last();
+        let streamed = checkpointer.step(&mut node.cx(), ready, &mut Counters::default());
+        assert!(streamed == Streamed::Valid && !checkpointer.is_idle());
+        checkpointer.done();
+        checkpointer.cancel_last();
+        assert!(checkpointer.is_stopping_alone() && !checkpointer.must_save_window());
     }
 
     /// Returns a leader with one key, and a checkpointer that has begun to stream it.
