@@ -381,7 +381,8 @@ impl Retained {
             (removal @ Removal::SyncAfterParts, Ok(_)) if self.failed.iter().any(is_part) => {
                 self.retry_later(now_us, removal);
             }
-            (Removal::SyncAfterParts, Ok(_)) => {
+            // A deletion that was refused at startup can overlap with that of the other parts.
+            (Removal::SyncAfterParts, Ok(_)) if !self.is_deleting_parts() => {
                 self.deleting_part_slots.clear();
                 self.has_changed = true;
             }
@@ -459,5 +460,20 @@ mod tests {
         }
         assert!(!retained.is_deleting_parts());
         assert_eq!((retained.slots(), retained.next_due_us()), (BTreeSet::new(), None));
+    }
+
+    /// Regression: the deletion of a stale part, which a full disk had refused at startup, released
+    /// the log files of parts that still existed.
+    #[test]
+    fn part_slots_are_retained_beyond_the_deletion_of_a_stale_part() {
+        let mut retained = Retained::new(Vec::new(), vec![part(vec![4])]);
+        retained.remove_again(Vec::new(), vec![part_path(9, 2)]);
+        retained.drop_parts();
+        for is_name in [true, false, true, false] {
+            assert_eq!(retained.slots(), BTreeSet::from([4]));
+            assert_eq!(step(&mut retained, 0), Some(is_name));
+            retained.complete(0, Ok(Done::Nothing)).unwrap();
+        }
+        assert_eq!(retained.slots(), BTreeSet::new());
     }
 }
