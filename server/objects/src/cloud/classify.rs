@@ -50,7 +50,8 @@ pub(super) fn error(url: String, error: &object_store::Error) -> Error {
         (401 | 403, _) | (_, "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken") => {
             Error::Denied { url, detail }
         }
-        (412, _) | (_, "NoSuchUpload") => Error::Interrupted { url, detail },
+        // Azure no longer knows the blocks of an upload that it has completed.
+        (412, _) | (_, "NoSuchUpload" | "InvalidBlockList") => Error::Interrupted { url, detail },
         (408 | 429 | 500.., _) | (_, "RequestTimeout" | "IncompleteBody") => {
             Error::Unavailable { url, detail }
         }

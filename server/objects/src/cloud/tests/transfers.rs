@@ -68,6 +68,26 @@ fn part_that_times_out_is_sent_again() {
     assert_eq!(server.methods(), "post put put put post");
 }
 
+/// Regression: after a lost response, Azure rejected the repeated completion, and a stored backup
+/// was reported as failed.
+#[test]
+fn repeated_completion_in_azure_is_compared_with_the_object() {
+    for (stored, is_same) in [("\0", true), ("b", false)] {
+        let mut lost = Some(CUT);
+        let server = Server::start(move |request| {
+            Some(if request.contains("comp=blocklist") {
+                lost.take().unwrap_or_else(|| error(400, "InvalidBlockList"))
+            } else if request.starts_with("get") {
+                response(200, &stored.repeat(PART_BYTES_MIN + 1))
+            } else {
+                accept(request)
+            })
+        });
+        assert_eq!(upload_two_parts(&server.store(URLS[2])).is_ok(), is_same);
+        assert_eq!(server.methods(), "put put put put get");
+    }
+}
+
 /// Regression: the parts, the completion and the abort used the credentials of the upload's start.
 #[test]
 fn every_request_of_an_upload_uses_renewed_credentials() {
