@@ -63,8 +63,8 @@ Archive a cluster continuously, for a restore to any point in time.
 
 This runs the backup agent. It writes a base backup, and then a file with the latest changes at \
 each interval. It verifies each new base against the previous one, and deletes what is older than \
---keep. Writes to the cluster never wait for it. A second agent with the same URL and store waits as a \
-spare.
+--keep. Writes to the cluster never wait for it. A second agent with the same URL and store waits \
+as a spare.
 
 SIGTERM or ctrl-C uploads the remaining changes and stops the agent. After a fatal error, the \
 agent exits only once the store has every change that it has read. It ignores SIGHUP.";
