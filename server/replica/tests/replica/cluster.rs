@@ -20,9 +20,9 @@ use state::{Command, Origin, Outcome, State, Wait, encode_command};
 pub(crate) struct Cluster {
     nodes: simulated::Cluster<Recorder>,
     last_request: u64,
-    /// Whether a follower rejects the test's requests or forwards them to the leader.
     /// The party and the connection of later proposals. Party 0 is the node itself.
     pub(crate) sender: Sender,
+    /// Whether a follower rejects the test's requests or forwards them to the leader.
     if_not_leader: IfNotLeader,
     is_intercepted: Option<fn(&PeerMessage) -> bool>,
     /// The messages that were intercepted, with their receivers.
