@@ -289,9 +289,11 @@ impl DataDir {
         file_system::free_bytes(&self.root).ok()
     }
 
-    /// Returns the free bytes of the file system, if it reports them.
+    /// Returns the least free bytes that the file systems of the open directories report.
     pub(super) fn unused_bytes(&self) -> Option<u64> {
-        file_system::known_free_bytes(&self.root).ok()?
+        let directories = self.directories.lock();
+        let parts = directories.values().map(|fd| file_system::known_free_bytes(&**fd));
+        parts.chain([file_system::known_free_bytes(&self.root)]).filter_map(|it| it.ok()?).min()
     }
 
     /// Whether files are opened with `O_DIRECT`.

@@ -159,7 +159,7 @@ pub fn durability_warning(dir: &Path) -> Option<String> {
 /// The size and the free space of the storage of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capacity {
-    /// The size of the smallest file system.
+    /// The size of the file system that holds the log files.
     pub total_bytes: u64,
     /// The least that this user can still allocate on any of the file systems.
     pub free_bytes: u64,
@@ -168,13 +168,15 @@ pub struct Capacity {
 /// Measures the file systems of `dir` and of its subdirectories for log files and checkpoints,
 /// which may be mount points. The result does not reflect quotas. Blocks.
 pub fn capacity(dir: &Path) -> io::Result<Capacity> {
-    let mut least = Capacity { total_bytes: u64::MAX, free_bytes: u64::MAX };
+    let mut storage = Capacity { total_bytes: 0, free_bytes: u64::MAX };
     for part in existing_parts(dir) {
-        let stat = rustix::fs::statvfs(part)?;
-        least.total_bytes = least.total_bytes.min(stat.f_blocks.saturating_mul(stat.f_frsize));
-        least.free_bytes = least.free_bytes.min(stat.f_bavail.saturating_mul(stat.f_frsize));
+        let stat = rustix::fs::statvfs(&part)?;
+        if part == dir || part.ends_with(SLOT_DIR) {
+            storage.total_bytes = stat.f_blocks.saturating_mul(stat.f_frsize);
+        }
+        storage.free_bytes = storage.free_bytes.min(stat.f_bavail.saturating_mul(stat.f_frsize));
     }
-    Ok(least)
+    Ok(storage)
 }
 
 /// Whether the file system of `dir`, or of one of its subdirectories, has free space but no free

@@ -207,3 +207,33 @@ impl<D: Disk> Disk for Refusing<D> {
 
     forward_queries!(disk);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::simulated::{OpKind, SimDisk, SimFaults};
+    use crate::format::checkpoint_path;
+    use crate::types::CheckpointOrigin;
+
+    /// The writer releases the checkpoint's log files when it gets the completion.
+    #[test]
+    fn refused_removal_of_an_aborted_checkpoint_completes_only_when_the_file_is_gone() {
+        let (sim, path) = (SimDisk::new(1, SimFaults::none()), checkpoint_path(7));
+        sim.write_file(&path, b"aborted");
+        sim.fail_next(OpKind::Remove, io::ErrorKind::StorageFull);
+        let (mut disk, mut done) = (Refusing::new(sim.handle()), Vec::new());
+        let tag = Owner::Checkpoint(CheckpointOrigin::Local, 1).tag();
+        disk.submit(Class::Background, tag, Op::Remove { path: path.clone() });
+        disk.wait(None);
+        disk.poll(&mut done);
+        assert!(done.is_empty() && sim.read_file(&path).is_some());
+
+        disk.clean_up(0);
+        disk.clean_up(RETRY_US);
+        disk.wait(None);
+        disk.poll(&mut done);
+        let completion = disk.complete_cleanup(done.remove(0).result).unwrap().unwrap();
+        assert!(completion.tag == tag && completion.result.is_ok());
+        assert_eq!(sim.read_file(&path), None);
+    }
+}

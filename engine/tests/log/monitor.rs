@@ -146,14 +146,15 @@ fn failing_check_or_brief_absence_does_not_stop_the_engine() {
 
 /// Regression: a node whose `seg` was a full mount reported the free space of the data directory.
 #[test]
-fn capacity_is_that_of_the_smallest_mount() {
+fn capacity_has_the_least_free_space_and_the_size_for_log_files() {
     let Some(small) = kit::small_disk::SmallDisk::mount(16 << 20) else { return };
     for name in ["seg", "ckpt"] {
         let dir = tempfile::tempdir().unwrap();
         assert!(capacity(dir.path()).unwrap().free_bytes > 16 << 20);
         // `statvfs` treats the link like a mount point.
         symlink(small.path(), dir.path().join(name)).unwrap();
-        let least = capacity(dir.path()).unwrap();
-        assert!(least.free_bytes < least.total_bytes && least.total_bytes <= 16 << 20, "{least:?}");
+        let storage = capacity(dir.path()).unwrap();
+        assert!(storage.free_bytes < 16 << 20, "{storage:?}");
+        assert_eq!(storage.total_bytes <= 16 << 20, name == "seg", "{storage:?}");
     }
 }

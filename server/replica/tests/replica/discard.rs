@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine::OpenError;
 use engine::disk::simulated::OpKind;
 use protocol::Operation;
-use raft::Discarded;
+use raft::{Discarded, NodeId, RecoveryId};
 use replica::membership::LocalMembership;
 use replica::peer_message::PeerMessage;
 use replica::simulated::Recorder;
@@ -159,6 +159,41 @@ fn discard_is_permitted_only_if_the_third_node_answers_after_the_request() {
     cluster.isolate(6 - leader - follower);
     cluster.advance(2_000);
     assert!(cluster.node(follower).ended().is_ok());
+}
+
+#[test]
+fn follower_sends_no_raft_message_after_it_has_recorded_the_discard() {
+    let (mut cluster, leader, follower) = with_half_full_follower(KEYS);
+    cluster.reconnect(follower);
+    let is_permit = |message: &PeerMessage| matches!(message, PeerMessage::DiscardPermit { .. });
+    let permit = cluster.run_until(|cluster| cluster.hold_back(follower, is_permit).pop());
+    let has_raft_message = |inputs: &[Input], sender| {
+        inputs.iter().any(|input| {
+            matches!(input, Input::Peer { from, message: PeerMessage::Raft(_), .. } if *from == NodeId(sender))
+        })
+    };
+    cluster.run_until(|cluster| has_raft_message(cluster.inputs(follower), leader).then_some(()));
+    cluster.inputs(follower).insert(0, permit);
+    cluster.advance(1);
+    assert!(record(&mut cluster, follower).is_discarding);
+    assert!(!has_raft_message(cluster.inputs(leader), follower));
+}
+
+/// Its last entry does not cover what it has acknowledged, so it must not vote by that entry.
+#[test]
+fn recovering_follower_stays_in_recovery_through_a_discard() {
+    let (mut cluster, _, follower) = with_half_full_follower(KEYS);
+    let recovering =
+        LocalMembership { doubt: Some(RecoveryId(7)), ..record(&mut cluster, follower) };
+    cluster.crash(follower);
+    let mut engine = cluster.settings.open(follower, cluster.disk(follower)).0.engine;
+    engine.set_application_meta(recovering.encode()).expect("no fault is injected");
+    cluster.disk(follower).crash_drop_all();
+    cluster.start(follower, Recorder::default());
+    cluster.reconnect(follower);
+    cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
+    let stored = record(&mut cluster, follower);
+    assert!(stored.is_discarding && stored.doubt.is_some() && stored.discarded.is_none());
 }
 
 fn assert_starts_empty(cluster: &mut Cluster, node: u64, promised: Discarded) {

@@ -151,7 +151,15 @@ fn download_resumes_through_repeated_failures() {
 #[test]
 fn download_of_a_replaced_object_fails_without_retries() {
     let mut first = Some(format!("{}\r\nfirst", head(200, 10)));
-    let server = Server::start(move |_| first.take().or(Some(error(412, "PreconditionFailed"))));
+    let server = Server::start(move |request| {
+        let replaced = format!("{}Content-Range: bytes 5-9/10\r\n\r\nother", head(206, 5));
+        let is_conditional = request.contains("if-match: \"1\"");
+        first.take().or(Some(if is_conditional {
+            error(412, "PreconditionFailed")
+        } else {
+            replaced
+        }))
+    });
     assert!(read(server.store(URLS[0]).get("name")).unwrap_err().is_transient());
     assert_eq!(server.methods(), "get get");
 }
