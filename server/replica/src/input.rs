@@ -49,7 +49,7 @@ impl ReplyTo {
 pub struct MemorySample {
     /// The node's limits, which follow those of its cgroup.
     pub limits: MemoryLimits,
-    /// The resident size of the process.
+    /// The resident size of the process; 0 if `/proc` cannot be read.
     pub resident_bytes: u64,
     /// The memory that is charged to requests and unread responses.
     pub request_bytes: u64,

@@ -282,7 +282,9 @@ impl MemoryBudget {
             estimated_bytes: self.state.total(),
             temporary_bytes: sample.request_bytes + self.copy_bytes + self.incoming_bytes,
         };
-        self.correction.update(&self.limits, measured);
+        if sample.resident_bytes > 0 {
+            self.correction.update(&self.limits, measured);
+        }
         let bytes_max = self.correction.state_bytes_max(&self.limits);
         if bytes_max.abs_diff(self.bytes_max) > self.step_bytes() {
             self.bytes_max = bytes_max;
@@ -400,6 +402,15 @@ mod tests {
         let budget = MemoryBudget { measured_changes: 1 << 20, ..budget(732, 200) };
         assert_eq!(budget.changes_max(1 << 19), None);
         assert_eq!(budget.changes_max(3 << 18), Some((1 << 20) / 8 * 3));
+    }
+
+    /// Regression: without `/proc`, the maximum rose with the state, so the node was never full.
+    #[test]
+    fn estimate_is_enforced_while_the_resident_size_is_unknown() {
+        let mut budget = budget(833, 0);
+        budget.correct(sample(0));
+        budget.check_fullness();
+        assert!(budget.is_full());
     }
 
     #[test]
