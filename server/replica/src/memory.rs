@@ -59,8 +59,10 @@ pub(crate) struct MemoryBudget {
     /// The estimated size at which the state fills its share of this node's memory.
     bytes_max: u64,
     members: MemberMemory,
-    /// The member whose maximum is the lowest, with that maximum, unless it is this node.
-    smallest: Option<(u64, NodeId)>,
+    /// The maximum of each linked member.
+    peer_maxima: Vec<(u64, NodeId)>,
+    /// The lowest of `peer_maxima` whose member is full.
+    full_peer: Option<(u64, NodeId)>,
     /// The sample that the next tick evaluates.
     sample: Option<MemorySample>,
     /// The changes that were in memory when `state` was measured, including compacted ones.
@@ -80,7 +82,6 @@ pub(crate) struct MemoryBudget {
     /// The unpurged keys when `state` was measured.
     measured_unpurged: u64,
     is_full: bool,
-    is_any_member_full: bool,
     next_check: Micros,
 }
 
@@ -92,7 +93,8 @@ impl MemoryBudget {
             correction: Correction::default(),
             bytes_max: limits.state_bytes_max(),
             members: MemberMemory::default(),
-            smallest: None,
+            peer_maxima: Vec::new(),
+            full_peer: None,
             sample: None,
             measured_changes: 0,
             incoming_bytes: 0,
@@ -104,7 +106,6 @@ impl MemoryBudget {
             affordable_cache_bytes: u64::MAX,
             measured_unpurged: 0,
             is_full: false,
-            is_any_member_full: false,
             next_check: Micros(0),
         }
     }
@@ -144,7 +145,7 @@ impl MemoryBudget {
         if let Some(sample) = self.sample.take() {
             self.correct(sample);
         }
-        self.smallest = self.members.lowest(cx).filter(|(bytes, _)| *bytes < self.bytes_max);
+        self.peer_maxima = self.members.maxima(cx);
         self.check_fullness();
         if !is_replaying || self.cache_bytes > self.cache_bytes_max() {
             cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
@@ -212,7 +213,7 @@ impl MemoryBudget {
 
     /// Whether this node, or a member that it has a link to, has no memory for new data.
     pub(crate) fn is_any_member_full(&self) -> bool {
-        self.is_any_member_full
+        self.is_full || self.full_peer.is_some()
     }
 
     /// Returns how much memory sessions, leases and locks may take while a member is full.
@@ -222,10 +223,12 @@ impl MemoryBudget {
 
     /// Returns the reason for which a leader rejects new data while a member is full.
     pub(crate) fn describe_shortage(&self) -> String {
-        let (node, limit) = match self.smallest {
-            Some((_, node)) => (format!("node {node}"), "its memory limit".to_owned()),
+        let peer = self.full_peer.filter(|(bytes, _)| !self.is_full || *bytes < self.bytes_max);
+        let (node, bytes_max, limit) = match peer {
+            Some((bytes, node)) => (format!("node {node}"), bytes, "its memory limit".to_owned()),
             None => (
                 "the leader".to_owned(),
+                self.bytes_max,
                 format!("the memory limit of {}", size(self.limits.limit_bytes)),
             ),
         };
@@ -233,7 +236,7 @@ impl MemoryBudget {
             "no memory for new data on {node}: keys, sessions and locks use {}, and may use {} of \
              {limit}; delete keys, or raise --memory-max or the memory limit",
             size(self.state.keys + self.state.other),
-            size(self.cluster_bytes_max()),
+            size(bytes_max),
         )
     }
 
@@ -292,7 +295,10 @@ impl MemoryBudget {
     }
 
     fn check_fullness(&mut self) {
-        self.is_any_member_full = self.exceeds(self.cluster_bytes_max(), self.is_any_member_full);
+        let earlier = self.full_peer.map(|(_, peer)| peer);
+        let peers = self.peer_maxima.iter().copied();
+        self.full_peer =
+            peers.filter(|(max, peer)| self.exceeds(*max, earlier == Some(*peer))).min();
         let is_full = self.exceeds(self.bytes_max, self.is_full);
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => tracing::warn!(
@@ -320,7 +326,7 @@ impl MemoryBudget {
     }
 
     fn cluster_bytes_max(&self) -> u64 {
-        self.smallest.map_or(self.bytes_max, |(bytes, _)| bytes)
+        self.peer_maxima.iter().map(|(bytes, _)| *bytes).fold(self.bytes_max, u64::min)
     }
 
     fn history_bytes_max(&self) -> u64 {
@@ -411,6 +417,19 @@ mod tests {
         budget.correct(sample(0));
         budget.check_fullness();
         assert!(budget.is_full());
+    }
+
+    /// Regression: after the full member had left, the leader refused data for a node that had
+    /// never been full, and `status` named no node.
+    #[test]
+    fn cluster_stays_full_only_for_the_member_that_was_full() {
+        let mut budget = budget(825, 0);
+        let are_full = [(2, 824), (2, 826), (3, 826)].map(|(peer, mib)| {
+            budget.peer_maxima = vec![(mib * MIB, NodeId(peer))];
+            budget.check_fullness();
+            budget.is_any_member_full()
+        });
+        assert_eq!(are_full, [true, true, false]);
     }
 
     #[test]

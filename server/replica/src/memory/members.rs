@@ -61,12 +61,12 @@ impl MemberMemory {
         self.maxima.insert(peer, (link, report.bytes_max.saturating_add(missing_bytes)));
     }
 
-    /// Returns the lowest maximum among the linked members, and its member.
-    pub(super) fn lowest(
+    /// Returns the maximum of each linked member that has reported one.
+    pub(super) fn maxima(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
-    ) -> Option<(u64, NodeId)> {
+    ) -> Vec<(u64, NodeId)> {
         self.maxima.retain(|peer, (link, _)| cx.peers.link(*peer) == Some(*link));
-        cx.raft.peers().filter_map(|peer| Some((self.maxima.get(&peer.id)?.1, peer.id))).min()
+        cx.raft.peers().filter_map(|peer| Some((self.maxima.get(&peer.id)?.1, peer.id))).collect()
     }
 }
