@@ -255,6 +255,12 @@ impl MemoryBudget {
         self.state.history > self.history_bytes_max()
     }
 
+    /// Whether a purge must ignore its rate limit. The leader rejects new data until its own purge
+    /// ends, whichever member is full.
+    pub(crate) fn is_purge_urgent(&self) -> bool {
+        self.is_any_member_full() || self.is_history_too_large()
+    }
+
     /// Whether the history lacks the memory to retain the deletes of the unpurged keys. Measures
     /// `state` again, because a purge takes tens of MiB between two regular measurements.
     pub(crate) fn is_short_for_purge(&self, state: &State) -> bool {
@@ -430,6 +436,21 @@ mod tests {
             budget.is_any_member_full()
         });
         assert_eq!(are_full, [true, true, false]);
+    }
+
+    /// Regression: a leader with free memory purged at the limited rate, and refused data for a
+    /// full follower until that purge ended.
+    #[test]
+    fn purge_is_urgent_while_it_keeps_the_cluster_full() {
+        let peer_maxima = vec![(400 * MIB, NodeId(2))];
+        let mut budget = MemoryBudget { peer_maxima, ..budget(500, 0) };
+        budget.check_fullness();
+        let are_urgent = [1, 0].map(|unpurged| {
+            (budget.state.keys, budget.measured_unpurged) = (100 * MIB, unpurged);
+            budget.check_fullness();
+            budget.is_purge_urgent()
+        });
+        assert_eq!(are_urgent, [true, false]);
     }
 
     #[test]

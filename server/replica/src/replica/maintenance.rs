@@ -159,8 +159,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn maintain_storage(&mut self) {
         let is_urgent = || {
             self.checkpointer.is_pressing(&self.engine)
-                || self.memory.is_full()
-                || self.memory.is_history_too_large()
+                || self.memory.is_purge_urgent()
                 || self.engine.is_short_of_slots()
                 || self.engine.space_level() != SpaceLevel::Plenty
         };
