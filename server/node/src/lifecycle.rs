@@ -75,7 +75,8 @@ fn run_on(
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
     let (clock, counters) =
         (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
-    let budget = Arc::new(Budget::new(config.memory.request_bytes_max));
+    let budget = Budget::new(config.memory.request_bytes_max);
+    let budget = Arc::new(budget.with_watch_bytes_max(config.memory.watch_bytes_max));
     runtime.spawn(Arc::clone(&budget).run_reviews());
     let (settings, limits) = (config.memory_settings, config.memory);
     runtime.spawn(memory_monitor::run(settings, limits, Arc::clone(&budget), Arc::clone(phase)));

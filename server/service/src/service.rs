@@ -147,7 +147,7 @@ impl Service {
             cluster_id,
             node,
         } = options;
-        clients.watches.limit_memory(budget.bytes_max());
+        clients.watches.limit_memory(&budget);
         Arc::new(Service {
             replica,
             inbox,

@@ -105,6 +105,8 @@ pub struct Budget {
     /// The limit and the charged bytes of each [`Pool`].
     bytes_max: [AtomicU64; 2],
     held: [AtomicU64; 2],
+    /// The highest limit that each [`Pool`] has had.
+    full_bytes_max: [AtomicU64; 2],
     connections: AtomicU64,
     holders: Mutex<BTreeMap<u64, Weak<Holder>>>,
     last_holder: AtomicU64,
@@ -127,9 +129,11 @@ impl Budget {
 
     /// Creates a budget of `bytes_max` bytes for requests, and a quarter as much for watches.
     pub fn new(bytes_max: u64) -> Budget {
+        let limits = [bytes_max, bytes_max / 4];
         Budget {
-            bytes_max: [bytes_max, bytes_max / 4].map(AtomicU64::new),
+            bytes_max: limits.map(AtomicU64::new),
             held: Default::default(),
+            full_bytes_max: limits.map(AtomicU64::new),
             connections: 0.into(),
             holders: Mutex::default(),
             last_holder: 0.into(),
@@ -143,9 +147,18 @@ impl Budget {
         }
     }
 
+    /// Sets the limit of [`Pool::Watches`].
+    #[must_use]
+    pub fn with_watch_bytes_max(mut self, bytes_max: u64) -> Budget {
+        self.bytes_max[Pool::Watches as usize] = bytes_max.into();
+        self.full_bytes_max[Pool::Watches as usize] = bytes_max.into();
+        self
+    }
+
     /// Changes the limit of a pool. If the pool then exceeds it, the largest holders are evicted.
     pub fn resize(&self, pool: Pool, bytes_max: u64) {
         self.bytes_max[pool as usize].store(bytes_max, Ordering::Relaxed);
+        self.full_bytes_max[pool as usize].fetch_max(bytes_max, Ordering::Relaxed);
         self.enforce(pool.into());
     }
 
@@ -175,6 +188,11 @@ impl Budget {
     #[inline]
     pub fn pool_bytes_max(&self, pool: Pool) -> u64 {
         self.bytes_max[pool as usize].load(Ordering::Relaxed)
+    }
+
+    /// Returns the limit that a pool has while the node is not short of memory.
+    pub(crate) fn full_bytes_max(&self, pool: Pool) -> u64 {
+        self.full_bytes_max[pool as usize].load(Ordering::Relaxed)
     }
 
     /// Returns the number of unanswered requests.

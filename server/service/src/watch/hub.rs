@@ -24,6 +24,7 @@ use super::range_matcher::{Parked, RangeMatcher};
 use super::run_summaries::RunSummaries;
 use super::znode_matcher::ZnodeMatcher;
 use crate::api::watch_policy::WatchPolicy;
+use crate::limits::budget::{Budget, Pool};
 use crate::queue::{ClientQueue, WatchKey};
 
 /// Delay between passes that match changes against watches, per connection woken by the previous
@@ -62,9 +63,10 @@ pub(crate) struct WatchHub {
 }
 
 impl WatchHub {
-    /// Sizes the caches and the event queues for a client budget of `budget_bytes`.
-    pub(crate) fn limit_memory(&self, budget_bytes: u64) {
-        let bytes = usize::try_from(budget_bytes).unwrap_or(usize::MAX);
+    /// Sizes the caches and the event queues for `budget`. They keep these sizes, so a shortage at
+    /// startup must not count.
+    pub(crate) fn limit_memory(&self, budget: &Budget) {
+        let bytes = usize::try_from(budget.full_bytes_max(Pool::Requests)).unwrap_or(usize::MAX);
         self.pages.iter().for_each(|pages| pages.limit(bytes / 32));
         self.summaries.limit(bytes / 16);
         self.znodes.limit_events(bytes / 4);

@@ -213,11 +213,22 @@ mod tests {
     use engine::Location;
 
     use super::*;
+    use crate::limits::budget::{Budget, Pool};
+    use crate::watch::WatchHub;
 
     fn read(end: u64, checksum: u32) -> RunRead {
         let (location, key) = (Location::new(1, 1 << 16), Bytes::new());
         let request = ValueRequest { location, key, value_bytes: 1, checksum };
         RunRead { request, end: end.into(), is_ahead: false }
+    }
+
+    /// Regression: a node that was short of memory at startup kept tiny caches and event queues.
+    #[test]
+    fn shrunken_pool_does_not_set_the_limits_of_the_hub() {
+        let (hub, budget) = (WatchHub::default(), Budget::new(256 << 20));
+        budget.resize(Pool::Requests, 16 << 20);
+        hub.limit_memory(&budget);
+        assert_eq!(hub.summaries.0.lock().bytes_max, 16 << 20);
     }
 
     #[test]
