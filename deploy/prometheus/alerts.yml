@@ -280,7 +280,7 @@ groups:
           severity: warning
         annotations:
           summary: "Requests and responses use {{ $value | humanizePercentage }} of the client memory limit on {{ $labels.instance }}"
-          description: "Near the limit, the node slows or disconnects the clients that hold the most, and names them in its log. Fix those clients, or raise --client-bytes-max."
+          description: "Near the limit, the node slows or disconnects the clients that hold the most, and names them in its log. Fix those clients, or raise --client-bytes-max. If holdfast_client_bytes_max is below that setting, the node is short of memory: raise its memory limit."
 
       - alert: HoldfastRequestsTurnedAway
         expr: sum by (job, instance) (rate(holdfast_requests_total{result="too_many_requests"}[5m])) > 10

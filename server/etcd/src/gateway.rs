@@ -312,7 +312,8 @@ fn no_memory(route: &Route) -> Status {
     if route.kv_method.is_none_or(|method| method == kv::Method::Range) {
         return errors::TOO_MANY_REQUESTS;
     }
-    let text = "the request was applied, but its response does not fit in --client-bytes-max";
+    let text = "the request was applied, but its response does not fit in the client memory \
+        (--client-bytes-max, or less while the node is short of memory)";
     Status::new(Code::Unknown, text)
 }
 

@@ -304,7 +304,8 @@ impl WatchStream {
         tracing::warn!(
             revision,
             "canceled an etcd watch as compacted, because the events of one revision do not fit \
-             in the client memory; delete smaller ranges, or raise --client-bytes-max"
+             in the client memory; delete smaller ranges, or raise --client-bytes-max, or the \
+             memory limit if the node is short of memory"
         );
         self.compacted(op, revision + 1);
     }

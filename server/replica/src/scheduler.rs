@@ -296,7 +296,7 @@ impl Scheduler {
 fn queue_full(bytes_max: usize) -> protocol::Error {
     let message = format!(
         "node is overloaded: its queued writes have reached {bytes_max} bytes \
-         (--client-bytes-max); retry later"
+         (--client-bytes-max, or less while the node is short of memory); retry later"
     );
     protocol::Error::not_done(ErrorCode::TooManyRequests, message)
         .with_retry_after_ms(RETRY_AFTER_MS)

@@ -565,6 +565,6 @@ fn canceled() -> Error {
 /// The error for a request or reply for which its connection gets no memory.
 pub(crate) fn no_memory() -> Error {
     let message = "this node has reached its memory limit for requests and responses \
-        (--client-bytes-max); retry later";
+        (--client-bytes-max, or less while the node is short of memory); retry later";
     Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
 }

@@ -608,9 +608,13 @@ impl Connection {
             let reason = match overflow {
                 Overflow::Compacted => "the changes for its watches are no longer in the history",
                 Overflow::Events => {
-                    "its unread watch events exceed their share of --client-bytes-max"
+                    "its unread watch events exceed their share of the client memory \
+                     (--client-bytes-max, or less while the node is short of memory)"
                 }
-                Overflow::Watches => "its watches exceed their share of --watch-bytes-max",
+                Overflow::Watches => {
+                    "its watches exceed their share of the memory for watches \
+                     (--watch-bytes-max, or less while the node is short of memory)"
+                }
             };
             self.znodes.audit_rejection(reason);
             self.close(reason);

@@ -148,7 +148,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_client_bytes_max",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Limit on the memory used for clients, set by `--client-bytes-max`",
+        help: "Limit on the memory used for clients: `--client-bytes-max`, or less while the node is short of memory",
         read: |snapshot| one(snapshot.node.budget.bytes_max()),
     },
     Metric {
@@ -162,7 +162,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_watch_bytes_max",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Limit on the memory used for watches, set by `--watch-bytes-max`",
+        help: "Limit on the memory used for watches: `--watch-bytes-max`, or less while the node is short of memory",
         read: |snapshot| one(snapshot.node.budget.pool_bytes_max(Pool::Watches)),
     },
     Metric {

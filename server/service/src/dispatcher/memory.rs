@@ -64,10 +64,12 @@ impl<S: ReplySink> Dispatcher<S> {
         if memory.has_room(Pool::Watches, lag + new) {
             return Ok(());
         }
+        let budget = &self.service.budget;
         let message = format!(
             "this node has reached its limit of {} bytes for watches and pending lock acquisitions \
-             (--watch-bytes-max); cancel some, or raise the limit",
-            self.service.budget.pool_bytes_max(Pool::Watches)
+             ({}); cancel some, or raise the limit",
+            budget.pool_bytes_max(Pool::Watches),
+            budget.pool_origin(Pool::Watches),
         );
         Err(Error::not_done(code, message))
     }

@@ -15,7 +15,7 @@ use super::inflight::{PendingRequest, Read, Slot, Waiter};
 use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
-use crate::limits::budget::SMALL_BYTES;
+use crate::limits::budget::{Pool, SMALL_BYTES};
 use crate::read::{
     Fetch, LOCKED_BYTES, Reply, Step, Unlocked, Usage, View, answer_exceeds, explain,
 };
@@ -267,9 +267,10 @@ impl<S: ReplySink> Dispatcher<S> {
         if (bytes as u64) < bytes_max / 2 {
             return no_memory();
         }
+        let origin = self.service.budget.pool_origin(Pool::Requests);
         let message = format!(
-            "the result needs more than {bytes} bytes, and --client-bytes-max is {bytes_max}; read \
-             the range in pages"
+            "the result needs more than {bytes} bytes, and the limit is {bytes_max} ({origin}); \
+             read the range in pages"
         );
         Error::not_done(ErrorCode::TooManyRequests, message)
     }

@@ -80,14 +80,6 @@ enum Limit {
 
 impl Limit {
     const ALL: [Limit; 3] = [Limit::Requests, Limit::Watches, Limit::Guests];
-
-    fn name(self) -> &'static str {
-        match self {
-            Limit::Requests => "--client-bytes-max",
-            Limit::Watches => "--watch-bytes-max",
-            Limit::Guests => "1/8 of --client-bytes-max, for clients without a login",
-        }
-    }
 }
 
 impl From<Pool> for Limit {
@@ -195,6 +187,18 @@ impl Budget {
         self.full_bytes_max[pool as usize].load(Ordering::Relaxed)
     }
 
+    /// Returns what has set the current limit of a pool, for a message.
+    pub(crate) fn pool_origin(&self, pool: Pool) -> &'static str {
+        match (pool, self.pool_bytes_max(pool) < self.full_bytes_max(pool)) {
+            (Pool::Requests, false) => "--client-bytes-max",
+            (Pool::Requests, true) => {
+                "below --client-bytes-max because the node is short of memory"
+            }
+            (Pool::Watches, false) => "--watch-bytes-max",
+            (Pool::Watches, true) => "below --watch-bytes-max because the node is short of memory",
+        }
+    }
+
     /// Returns the number of unanswered requests.
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
@@ -225,6 +229,19 @@ impl Budget {
     /// Returns the most that a light party holds of a pool.
     fn light_bytes_max(&self, pool: Pool) -> u64 {
         self.pool_bytes_max(pool) / 8
+    }
+
+    fn limit_origin(&self, limit: Limit) -> String {
+        match limit {
+            Limit::Requests => self.pool_origin(Pool::Requests).to_owned(),
+            Limit::Watches => self.pool_origin(Pool::Watches).to_owned(),
+            Limit::Guests => {
+                let pool = self.pool_origin(Pool::Requests);
+                format!(
+                    "clients without a login get 1/8 of the limit for requests, which is {pool}"
+                )
+            }
+        }
     }
 
     #[inline]

@@ -47,7 +47,7 @@ impl Connection {
         } else if now_ms < since_ms + self.retrying_ms() {
             self.upload = Upload::Waiting { since_ms, retry_at_ms: now_ms + RESERVE_RETRY_MS };
         } else {
-            self.close("--client-bytes-max leaves no memory for a large request");
+            self.close("the client memory has no room for a large request");
         }
     }
 

@@ -342,7 +342,7 @@ impl Holder {
         let message = format!(
             "this connection held the most memory when the node reached its limit of {} bytes ({})",
             self.budget.limit_bytes(limit),
-            limit.name(),
+            self.budget.limit_origin(limit),
         );
         Some(Error::unknown(ErrorCode::TooManyRequests, message))
     }

@@ -264,7 +264,7 @@ impl Budget {
     fn log(&self, limit: Limit, holder: &Holder, what: &str) {
         let client = holder.usage();
         tracing::warn!(
-            limit = limit.name(),
+            limit = self.limit_origin(limit).as_str(),
             limit_bytes = self.limit_bytes(limit),
             api = client.source.api.name(),
             client = client.source.address.map(tracing::field::display),

@@ -237,3 +237,17 @@ fn heavy_party_is_released_whole_after_a_resize() {
     drop(heavy);
     assert_eq!(budget.heavy[Pool::Requests as usize].load(Ordering::Relaxed), 0);
 }
+
+/// Regression: errors blamed a setting, although the node had shrunk the pool for lack of memory.
+#[test]
+fn eviction_from_a_shrunken_pool_names_the_shortage() {
+    let budget = Arc::new(Budget::new(256 << 20).with_watch_bytes_max(32 << 20));
+    let large = client(&budget, None, buffers(40 * MIB));
+    budget.resize(Pool::Requests, 16 << 20);
+    let error = large.holder().eviction().unwrap();
+    assert!(error.message.contains("short of memory"), "{error}");
+    budget.resize(Pool::Requests, 256 << 20);
+    budget.resize(Pool::Watches, 32 << 20);
+    let origins = Pool::ALL.map(|pool| budget.pool_origin(pool));
+    assert_eq!(origins, ["--client-bytes-max", "--watch-bytes-max"]);
+}
