@@ -84,7 +84,7 @@ impl Limits {
     /// Warns about each limit on memory or disk space that the data would reach.
     pub(super) fn capacity_warnings(&self, Footprint { keys, bytes }: Footprint) -> Vec<String> {
         let needs = [
-            ("memory_budget_bytes", keys * KEY_MEMORY_BYTES, "memory", "the budget (--memory-max)"),
+            ("state_bytes_max", keys * KEY_MEMORY_BYTES, "memory", "its share of --memory-max"),
             ("space_bytes_max", bytes * SPACE_FACTOR, "disk space", "--space-max"),
         ];
         let warning = |(figure, needed, resource, setting): (&str, u64, &str, &str)| {
@@ -129,13 +129,13 @@ mod tests {
         assert!(warning.contains("is 1048575 by default"), "{warning}");
     }
 
+    /// Regression: the keys were compared with the budget, which in a container is the whole limit.
     #[test]
     fn memory_and_disk_space_are_estimated() {
         let footprint = Footprint { keys: 3_000_000, bytes: 600 << 20 };
-        for (figure, enough, setting) in [
-            ("memory_budget_bytes", 512, "--memory-max"),
-            ("space_bytes_max", 2_048, "--space-max"),
-        ] {
+        for (figure, enough, setting) in
+            [("state_bytes_max", 512, "--memory-max"), ("space_bytes_max", 2_048, "--space-max")]
+        {
             assert!(limits(figure, &[enough << 20]).capacity_warnings(footprint).is_empty());
             assert!(
                 limits(figure, &[enough << 19]).capacity_warnings(footprint)[0].contains(setting)
