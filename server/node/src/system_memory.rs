@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Caches and clients leave this fraction (1/N) of the machine's or a cgroup's memory free, and at least
-/// [`MARGIN_BYTES_MIN`].
+/// Caches and clients leave this fraction (1/N) of the machine's or a cgroup's memory free, and at
+/// least [`MARGIN_BYTES_MIN`].
 const MARGIN_DIVISOR: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
 /// cgroup v1 reports the absence of a limit as a number near `i64::MAX`.

@@ -36,8 +36,8 @@ pub struct Report {
     pub used_bytes: u64,
     /// The size of the keys, the values and the history, in bytes.
     pub data_bytes: u64,
-    /// Whether new data is rejected, because this node leads and is out of memory, or because the
-    /// disk is full on this node or on a majority.
+    /// Whether new data is rejected, because this node leads and a member is out of memory, or
+    /// because the disk is full on this node or on a majority.
     pub refuses_data: bool,
     /// The conditions under which this node refuses writes or cannot vote.
     pub conditions: Conditions,

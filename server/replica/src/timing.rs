@@ -39,8 +39,8 @@ pub(crate) const HISTORY_PAGE: Timeout = Timeout::new(2_000, REQUEST_FLUSHES);
 pub(crate) const HISTORY_PROGRESS: Timeout = Timeout::new(10_000, REQUEST_FLUSHES);
 /// A stalled transfer of a snapshot, of history or of a repaired value continues.
 pub(crate) const STALLED_TRANSFER: Timeout = Timeout::new(60_000, REQUEST_FLUSHES);
-/// The leader compacts a large delete that this node has no memory to retain. A leader with more
-/// memory never does.
+/// The leader compacts a large delete that this node has no memory to retain. A leader of release
+/// 0.1.6 with more memory never does.
 pub(crate) const COMPACTION: Timeout = Timeout::new(3_000, REQUEST_FLUSHES);
 /// A requested checkpoint becomes durable.
 pub(crate) const CHECKPOINT: Timeout = Timeout::new(60_000, REQUEST_FLUSHES);

@@ -72,8 +72,8 @@ impl Condition {
         let (name, cause, remedy) = match self {
             Condition::GrowthRefused => (
                 "growth_refused",
-                "the cluster refuses writes that add data, because its leader or a majority of \
-                 its nodes cannot store them",
+                "the cluster refuses writes that add data, because a member lacks the memory for \
+                 them, or its leader or a majority of its nodes cannot store them",
                 "relieve the nodes that the other warnings name; reads, deletes, locks and \
                  overwrites that are no larger still work",
             ),
@@ -169,8 +169,8 @@ impl Condition {
     }
 
     /// Whether the condition sets the statistic `writes_refused`. Full memory and quotas do not:
-    /// the former causes rejections only on the leader, and the latter only for the keys that they
-    /// cover.
+    /// the leader reports the former as `growth_refused`, and the latter affect only the keys that
+    /// they cover.
     pub fn refuses_writes(self) -> bool {
         use Condition::{
             ClockSkew, ClusterTimeAhead, ClusterTimeBehind, OutOfMemory, QuotaExceeded, Recovering,

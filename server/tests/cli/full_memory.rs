@@ -29,6 +29,6 @@ fn status_says_why_writes_are_refused_and_locks_still_work() {
     }
     let json = node.run(&words("status -o json")).json();
     assert!(json[0]["out_of_memory"] == 1 && json[0]["writes_refused"] == 1, "{json}");
-    node.run(&words("status --ready --timeout 500ms")).expect(5, &["out of memory"]);
+    node.run(&words("status --ready --timeout 500ms")).expect(5, &["a member is out of memory"]);
     node.run(&words("lock job -- true")).expect(0, &[]);
 }

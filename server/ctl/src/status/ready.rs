@@ -103,7 +103,7 @@ fn unavailable(message: String) -> Failure {
 
 fn disk_full() -> Failure {
     let message = "the cluster rejects writes: the disk is full on the leader or on a \
-                   majority of the nodes, or the leader is out of memory (resource_exhausted)";
+                   majority of the nodes, or a member is out of memory (resource_exhausted)";
     Failure::new(Exit::Unavailable, message)
         .hint("free disk space, raise --space-max or --memory-max, trim logs or delete keys; reads, deletes and locks still work")
 }

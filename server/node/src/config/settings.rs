@@ -277,8 +277,8 @@ impl Draft {
         config.recent_bytes_max = self.recent_bytes_max.unwrap_or(recent);
         if config.recent_bytes_max as u64 > config.memory.limit_bytes / 2 {
             conflicts.push(
-                "--recent-bytes-max exceeds half of --memory-max: remove it, because this cache \
-                 does not shrink when memory is short"
+                "--recent-bytes-max exceeds half of --memory-max, or of the memory of the cgroup \
+                 or the machine: remove it, because this cache does not shrink when memory is short"
                     .to_owned(),
             );
         }

@@ -6,7 +6,7 @@
 pub enum Resource {
     /// Each disk holds [`CapacityPlan::DISK_BYTES`].
     Disk,
-    /// Each node has a strict limit of [`CapacityPlan::MEMORY_BYTES`].
+    /// Each node has a memory limit of [`CapacityPlan::MEMORY_BYTES`].
     Memory,
 }
 

@@ -1,4 +1,4 @@
-//! Estimates what a command adds to the whole state, for a leader whose memory or disk is full.
+//! Estimates what a command adds to the whole state, for a cluster whose memory or disk is full.
 //!
 //! The estimate is that of a quota on all keys and znodes. It also distinguishes *lock keys* from
 //! plain keys, because etcd and ZooKeeper clients build their locks and elections from keys. A lock
