@@ -392,6 +392,14 @@ mod tests {
     }
 
     #[test]
+    fn snapshot_and_copies_do_not_lower_the_maximum() {
+        let mut budget =
+            MemoryBudget { incoming_bytes: 200 * MIB, copy_bytes: 50 * MIB, ..budget(300, 0) };
+        budget.correct(sample(600));
+        assert_eq!(budget.bytes_max, 782 * MIB);
+    }
+
+    #[test]
     fn caches_shrink_by_the_shortfall_of_the_machine() {
         let mut budget = MemoryBudget { cache_bytes: 500 * MIB, ..budget(0, 0) };
         budget.correct(MemorySample { spare_bytes: -(200 << 20), ..sample(500) });

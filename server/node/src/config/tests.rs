@@ -345,6 +345,28 @@ fn listening_twice_on_one_address_is_refused() {
     assert_rejected(flags(&[("listen", "127.0.0.1:7410")]), &["--listen and --peer-listen"]);
 }
 
+/// Regression: a node kept the memory limit with which it had started.
+#[tokio::test]
+async fn running_node_derives_its_memory_limit_again() {
+    use std::sync::Arc;
+
+    use service::budget::Budget;
+    use service::listener::Phase;
+    use tokio::time::{sleep, timeout};
+
+    let settings = load(None, &[], &[("memory-max", "256MiB")]).unwrap().memory_settings;
+    let earlier = MemoryLimits::new(64 << 30);
+    let budget = Arc::new(Budget::new(earlier.request_bytes_max));
+    let phase = Arc::new(parking_lot::RwLock::new(Phase::Opening));
+    tokio::spawn(crate::memory_monitor::run(settings, earlier, Arc::clone(&budget), phase));
+    let shrunk = async {
+        while budget.bytes_max() > 64 << 20 {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(10), shrunk).await.expect("the pool follows the new limit");
+}
+
 #[test]
 fn memory_limit_bounds_the_other_memory_settings() {
     let load = |recent: &str| {

@@ -85,6 +85,20 @@ fn leader_refuses_keys_while_a_linked_follower_is_full() {
 }
 
 #[test]
+fn full_follower_reports_again_on_a_new_link() {
+    let (mut cluster, leader) = Cluster::led();
+    let follower = leader % 3 + 1;
+    measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 150 << 20);
+    fill(&mut cluster, leader);
+    measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 170 << 20);
+    cluster.advance_seconds(3);
+    cluster.close_links(follower);
+    cluster.reconnect(follower);
+    cluster.advance_seconds(1);
+    assert!(!put(&mut cluster, leader, 0));
+}
+
+#[test]
 fn lagging_follower_with_room_does_not_stop_the_writes() {
     let (mut cluster, leader) = Cluster::led();
     let follower = leader % 3 + 1;
