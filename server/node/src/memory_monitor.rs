@@ -32,8 +32,9 @@ pub(crate) async fn run(
     budget: Arc<Budget>,
     phase: Arc<RwLock<Phase>>,
 ) {
+    let mut system = SystemMemory::read();
     loop {
-        let (system, next_reading) = (SystemMemory::read(), Instant::now() + SYSTEM_INTERVAL);
+        let next_reading = Instant::now() + SYSTEM_INTERVAL;
         let earlier = std::mem::replace(&mut limits, settings.limits(&system));
         if earlier.limit_bytes != limits.limit_bytes {
             tracing::info!(limit_bytes = limits.limit_bytes, "the memory limit has changed");
@@ -52,6 +53,9 @@ pub(crate) async fn run(
             let left_ms = limits.state_bytes_max().saturating_sub(resident) / GROWTH_BYTES_PER_MS;
             sleep(Duration::from_millis(left_ms).clamp(INTERVAL_MIN, SYSTEM_INTERVAL)).await;
         }
+        // A failed reading, as without a free file descriptor, must not lift the limit.
+        system =
+            Some(SystemMemory::read()).filter(|it| it.machine_bytes.is_some()).unwrap_or(system);
     }
 }
 
@@ -67,17 +71,21 @@ fn divide(
     let (own_bytes, system_bytes) = (left_of(limits.ceiling_bytes()), left_of(affordable_bytes));
     // Another process can keep the pools from growing, but cannot have this node's clients evicted.
     let free_bytes = own_bytes.min(system_bytes.max(0));
-    let resize = |pool, bytes_max| {
+    let resize = |pool, bytes_max, free_bytes| {
         let held_bytes = budget.pool_bytes(pool);
         budget.resize(pool, limits.pool_bytes(bytes_max, held_bytes, free_bytes));
         held_bytes
     };
+    let request_bytes = resize(Pool::Requests, limits.request_bytes_max, free_bytes);
+    // Watches are evicted only for a shortage that the requests do not explain.
+    let without_requests = free_bytes.saturating_add_unsigned(request_bytes);
+    let watch_free_bytes = free_bytes.max(without_requests.min(0));
     MemorySample {
         limits,
         resident_bytes,
-        request_bytes: resize(Pool::Requests, limits.request_bytes_max),
+        request_bytes,
         request_bytes_max: budget.bytes_max(),
-        watch_bytes: resize(Pool::Watches, limits.watch_bytes_max),
+        watch_bytes: resize(Pool::Watches, limits.watch_bytes_max, watch_free_bytes),
         spare_bytes: own_bytes.min(system_bytes),
     }
 }
@@ -92,7 +100,7 @@ fn release_free_pages() {
 
 #[cfg(test)]
 mod tests {
-    use service::budget::Reservation;
+    use service::budget::{Held, Reservation};
 
     use super::*;
 
@@ -112,6 +120,20 @@ mod tests {
         assert_eq!((pool(928), budget.evictions()), (41 * MIB, 0));
         assert_eq!(pool(948), 31 * MIB);
         assert!(large.holder().eviction().is_some() && small.holder().eviction().is_none());
+    }
+
+    /// Regression: a flood of writes also shrank the pool for watches.
+    #[test]
+    fn pool_for_watches_shrinks_only_by_what_the_requests_do_not_explain() {
+        let budget = Arc::new(Budget::new(LIMITS.request_bytes_max));
+        let (mut writer, mut watcher) = (Reservation::new(&budget), Reservation::new(&budget));
+        writer.set(Held { in_flight: 50 << 20, ..Held::default() });
+        watcher.set(Held { watches: 80 << 20, ..Held::default() });
+        let pool = |resident| {
+            divide(LIMITS, resident * MIB, u64::MAX, &budget);
+            budget.pool_bytes_max(Pool::Watches) / MIB
+        };
+        assert_eq!([pool(968), pool(998)], [80, 70]);
     }
 
     #[test]

@@ -73,7 +73,8 @@ pub(crate) struct MemoryBudget {
     copy_bytes: u64,
     /// No entry is applied while [`State::copied_bytes`] exceeds this. `None` without a view.
     copied_bytes_max: Option<u64>,
-    client_bytes: u64,
+    request_bytes: u64,
+    watch_bytes: u64,
     /// The size of the recent log writes and the Raft entries in memory.
     log_bytes: u64,
     cache_bytes: u64,
@@ -100,7 +101,8 @@ impl MemoryBudget {
             incoming_bytes: 0,
             copy_bytes: 0,
             copied_bytes_max: None,
-            client_bytes: 0,
+            request_bytes: 0,
+            watch_bytes: 0,
             log_bytes: 0,
             cache_bytes: 0,
             affordable_cache_bytes: u64::MAX,
@@ -278,18 +280,18 @@ impl MemoryBudget {
             ("memory_sessions_bytes", self.state.other),
             ("memory_cache_bytes", self.cache_bytes),
             ("memory_log_bytes", self.log_bytes),
-            ("memory_clients_bytes", self.client_bytes),
+            ("memory_clients_bytes", self.client_bytes()),
         ]
     }
 
     fn correct(&mut self, sample: MemorySample) {
         self.limits = sample.limits;
-        self.client_bytes = sample.request_bytes + sample.watch_bytes;
+        (self.request_bytes, self.watch_bytes) = (sample.request_bytes, sample.watch_bytes);
         self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
         let measured = Measurement {
             resident_bytes: sample.resident_bytes.saturating_sub(self.cache_bytes),
             estimated_bytes: self.state.total(),
-            temporary_bytes: sample.request_bytes + self.copy_bytes + self.incoming_bytes,
+            temporary_bytes: self.client_bytes() + self.copy_bytes + self.incoming_bytes,
         };
         if sample.resident_bytes > 0 {
             self.correction.update(&self.limits, measured);
@@ -327,6 +329,10 @@ impl MemoryBudget {
             || did && (bytes > bytes_max - bytes_max / 64 || self.measured_unpurged > 0)
     }
 
+    fn client_bytes(&self) -> u64 {
+        self.request_bytes + self.watch_bytes
+    }
+
     fn step_bytes(&self) -> u64 {
         self.limits.state_bytes_max() / STEP_DIVISOR
     }
@@ -342,6 +348,7 @@ impl MemoryBudget {
     fn cache_bytes_max(&self) -> u64 {
         let state = self.state.total();
         let used = self.correction.apply(state)
+            + self.watch_bytes
             + self.copy_bytes.max(state / COPY_DIVISOR)
             + self.incoming_bytes;
         self.limits.cache_ceiling_bytes().saturating_sub(used).min(self.affordable_cache_bytes)
@@ -382,6 +389,14 @@ mod tests {
         assert_eq!(budget.cache_bytes_max(), 172 * MIB);
         budget.correct(sample(550));
         assert_eq!(budget.cache_bytes_max(), 122 * MIB);
+    }
+
+    /// Regression: the watches of one client could make the whole cluster refuse new data.
+    #[test]
+    fn watches_take_memory_from_the_caches_and_not_from_the_keys() {
+        let mut budget = budget(300, 100);
+        budget.correct(MemorySample { watch_bytes: 100 * MIB, ..sample(500) });
+        assert_eq!((budget.bytes_max, budget.cache_bytes_max()), (832 * MIB, 72 * MIB));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0                                                  state's share      ceiling      limit
-//! | code, buffers, watches, keys, history, sessions  | requests, copies | unassigned |
+//! | code, buffers, keys, history, sessions           | clients, copies  | unassigned |
 //!                                                    └─────────── reserve ───────────┘
 //! ```
 //!
@@ -46,7 +46,7 @@ impl MemoryLimits {
         }
     }
 
-    /// Returns the state's share: the most that the node may use without caches and requests.
+    /// Returns the state's share: the most that the node may use without caches and clients.
     pub fn state_bytes_max(&self) -> u64 {
         self.limit_bytes - self.reserve_bytes()
     }
@@ -67,10 +67,11 @@ impl MemoryLimits {
     }
 
     /// Returns the size of the node at which its caches stop growing. They leave room for requests,
-    /// which take memory faster than the caches give it back.
+    /// which take memory faster than the caches give it back, and never make the node look full.
     pub(crate) fn cache_ceiling_bytes(&self) -> u64 {
         let request_bytes = self.request_bytes_max.min(self.limit_bytes / 4);
-        self.budget_bytes.min(self.ceiling_bytes() - request_bytes)
+        let share_bytes = self.state_bytes_max() - self.tolerance_bytes();
+        self.budget_bytes.min(self.ceiling_bytes() - request_bytes).min(share_bytes)
     }
 
     /// Returns what the copies of a checkpoint may use beyond the state's share.
@@ -125,6 +126,13 @@ mod tests {
             [pool(0, 900), pool(50, 100), pool(100, -40), pool(0, -900)],
             [256, 100, 80, 24]
         );
+    }
+
+    /// Regression: warm caches kept a large node above the share, where it collects every 10 ms.
+    #[test]
+    fn caches_stay_below_the_share_of_the_state() {
+        let limits = MemoryLimits::new(64 << 30);
+        assert!(limits.cache_ceiling_bytes() < limits.state_bytes_max());
     }
 
     #[test]

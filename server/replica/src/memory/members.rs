@@ -1,7 +1,7 @@
 //! Exchanges the state's maximum with the peers.
 //!
 //! Every member stores every key, but the same keys take different amounts of memory: a restart
-//! builds a dense index, and watches use one node only. So the member with the least memory decides
+//! builds a dense index, and fragmentation differs. So the voter with the least memory decides
 //! when the cluster is full. A report holds until the next one, and only for its link.
 
 use std::collections::BTreeMap;
@@ -61,12 +61,14 @@ impl MemberMemory {
         self.maxima.insert(peer, (link, report.bytes_max.saturating_add(missing_bytes)));
     }
 
-    /// Returns the maximum of each linked member that has reported one.
+    /// Returns the maximum of each linked voter that has reported one. The cluster does not depend
+    /// on a learner, so a small one must not stop its writes.
     pub(super) fn maxima(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
     ) -> Vec<(u64, NodeId)> {
         self.maxima.retain(|peer, (link, _)| cx.peers.link(*peer) == Some(*link));
-        cx.raft.peers().filter_map(|peer| Some((self.maxima.get(&peer.id)?.1, peer.id))).collect()
+        let voters = cx.raft.peers().filter(|peer| cx.raft.membership().is_voter(peer.id));
+        voters.filter_map(|peer| Some((self.maxima.get(&peer.id)?.1, peer.id))).collect()
     }
 }

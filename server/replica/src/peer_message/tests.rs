@@ -117,7 +117,7 @@ fn samples() -> Vec<PeerMessage> {
 }
 
 /// Returns the messages that versions 6 to 8 have added, each with its kind, version and body in hex.
-fn later_samples() -> [(PeerMessage, &'static str); 10] {
+fn later_samples() -> [(PeerMessage, &'static str); 11] {
     [
         (
             PeerMessage::SnapshotAck { send: SendId(6), offset: 4096, reuse_upto: 9 },
