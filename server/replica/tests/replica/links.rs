@@ -3,10 +3,10 @@
 use protocol::{Certainty, ErrorCode, MemberChange, Response};
 use raft::{Micros, NodeId};
 use replica::membership::{JoinRequest, Member, MemberInfo};
-use replica::peer_message::PeerMessage;
+use replica::peer_message::{MemoryReport, PeerMessage};
 use replica::simulated::Recorder;
 use replica::{Answer, Input, MemberPolicy, MembersRequest};
-use state::RELEASE_0_2_LEVEL;
+use state::{Command, RELEASE_0_2_LEVEL};
 use support::cluster_report::ClusterReport;
 
 use crate::cluster::Cluster;
@@ -222,4 +222,24 @@ fn learner_is_promoted_only_if_it_answers() {
     assert_eq!(learners(&mut cluster, leader), 1);
     cluster.end_isolation();
     cluster.run_until(|cluster| (learners(cluster, leader) == 0).then_some(()));
+}
+
+/// Regression: a learner with too little memory made the cluster refuse new data.
+#[test]
+fn full_learner_does_not_stop_the_writes() {
+    let (mut cluster, leader, [_, lost]) = with_lost_member();
+    ask_to_join(&mut cluster, leader, lost);
+    cluster.advance(500);
+    cluster.reconnect(lost);
+    cluster.drop_messages(leader, lost);
+    cluster.advance(100);
+    let report = MemoryReport { used_bytes: 1 << 30, bytes_max: 0 };
+    cluster.deliver(lost, leader, PeerMessage::Memory(report));
+    cluster.drop_messages(lost, leader);
+    for key in ["first", "second"] {
+        let put = Command::Put { key: key.into(), value: "value".into() };
+        assert!(matches!(cluster.execute(leader, &put), Answer::Outcome(_)));
+        cluster.advance(500);
+    }
+    assert_eq!(learners(&mut cluster, leader), 1);
 }
