@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use replica::{Input, MemoryLimits, MemorySample};
+use replica::{MemoryLimits, MemorySample};
 use service::budget::{Budget, Pool};
 use service::listener::Phase;
 use support::process::resident_bytes;
@@ -48,7 +48,7 @@ pub(crate) async fn run(
             }
             let sample = divide(limits, resident, affordable_bytes, &budget);
             if let Phase::Serving(service) = &*phase.read() {
-                service.inbox().push(Input::Memory(sample));
+                service.report_memory(sample);
             }
             let left_ms = limits.state_bytes_max().saturating_sub(resident) / GROWTH_BYTES_PER_MS;
             sleep(Duration::from_millis(left_ms).clamp(INTERVAL_MIN, SYSTEM_INTERVAL)).await;

@@ -330,6 +330,11 @@ impl Service {
             _ = closed(&mut closing) => Answer::Error(shutting_down()),
         }
     }
+
+    /// Passes a measurement of the process to the replica.
+    pub fn report_memory(&self, sample: replica::MemorySample) {
+        self.inbox.push(Input::Memory(sample));
+    }
 }
 
 /// Gives the simulator and tests direct access to the replicated state, the replica's input queue
