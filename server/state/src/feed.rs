@@ -112,6 +112,14 @@ impl<'a> Feed<'a> {
         (gap.start < end).then_some(gap.start..end)
     }
 
+    /// Returns the first positions of the feed that are neither in memory nor in any run. Unlike a
+    /// [gap](Feed::gap), they exclude the distrusted runs, which may be intact.
+    pub fn first_absent(self) -> Option<Range<ChangePosition>> {
+        let start = self.runs.first_unheld(self.gap()?.start);
+        let end = self.next_held(start);
+        (start < end).then_some(start..end)
+    }
+
     /// If the feed has a gap, returns the first revision after its last gap.
     pub fn missing_below(self) -> Option<u64> {
         let gaps = std::iter::successors(self.gap(), |gap| self.gap_from(gap.end));

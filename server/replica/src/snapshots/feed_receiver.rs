@@ -2,8 +2,9 @@
 //! another.
 //!
 //! Each peer is asked for every gap in turn, so a gap that no peer can fill delays no other. If no
-//! member has the start of the first gap, the leader compacts the feed past it, and watches there
-//! get a final answer. It never does so for a corrupt run, which only an operator may give up.
+//! member has the first changes that the leader lacks, the leader compacts the feed past them, and
+//! watches there get a final answer. A distrusted run never causes that, because only an operator
+//! may give up a corrupt run. It is compacted only as part of the history before such changes.
 //!
 //! A node that is short of space fetches nothing. As the leader, it still *probes* its peers: it
 //! asks for one change, only to learn whether they have it.
@@ -191,13 +192,11 @@ impl FeedReceiver {
         if !cx.raft.is_leader_ready() || !cx.is_running() || cx.now < self.compact_at {
             return None;
         }
-        let state = cx.state.read();
-        let start = state.feed().gap()?.start;
-        let mut end = state.feed().next_held(start);
+        let Range { start, mut end } = cx.state.read().feed().first_absent()?;
         for peer in cx.raft.peers() {
             end = end.min(self.lacking.get(&peer.id).filter(|it| it.contains(&start))?.end);
         }
-        let revision = (end > start).then(|| revision_after(end))?;
+        let revision = revision_after(end);
         self.compact_at = cx.now.plus(PROPOSAL_RETRY_US);
         if cx.now >= self.warn_at {
             self.warn_at = cx.now.plus(WARNING_INTERVAL_US);

@@ -67,7 +67,7 @@ fn put_small(cluster: &mut Cluster, leader: u64, count: u8) {
 fn compact_window(cluster: &mut Cluster, leader: u64) {
     let revision = cluster.read(leader, state::State::revision) + 1;
     cluster.execute(leader, &Command::CompactPart { part: HistoryPart::Window, revision });
-    for node in 1..=3 {
+    for node in cluster.ids() {
         cluster.await_state(node, |state| state.feed().window_from() == revision);
     }
 }

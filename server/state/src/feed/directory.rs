@@ -261,6 +261,14 @@ impl Runs {
         start..later.next().map_or(END, |range| range.start)
     }
 
+    /// Returns the first position from `from` on that no run holds, not even a distrusted one.
+    pub(super) fn first_unheld(&self, from: ChangePosition) -> ChangePosition {
+        let distrusted = self.distrusted.iter().map(|run| run.start..run.end);
+        let mut held: Vec<_> = distrusted.chain(self.covered.iter().cloned()).collect();
+        held.sort_by_key(|range| range.start);
+        held.iter().fold(from, |at, range| if range.contains(&at) { range.end } else { at })
+    }
+
     /// Returns the end of the oldest runs after `from` that must go so that the slots of the others
     /// count at most `bytes_max`. `kept_bytes` returns how much a slot counts.
     pub(super) fn end_of_excess(

@@ -2,11 +2,12 @@
 //! requests, and answer in place of the peers.
 
 use bytes::Bytes;
+use replica::HistoryLimits;
 use replica::peer_message::PeerMessage;
 use state::fuzzing::harness::{Node, put};
 use state::{FEED_LEVEL, Origin, Run, RunSize};
 
-use super::{discard_runs, has_runs, is_pull, replay, with_small_feed};
+use super::{compact_window, discard_runs, has_runs, is_pull, put_small, replay, with_small_feed};
 use crate::cluster::Cluster;
 use crate::space::Logged;
 
@@ -92,6 +93,36 @@ fn answers_about_a_corrupt_run_compact_neither_it_nor_an_earlier_gap() {
     assert_eq!(settled_floor(&mut cluster, leader), 1);
     discard_runs(&mut cluster, leader);
     assert_eq!(settled_floor(&mut cluster, leader), 1);
+}
+
+/// Regression: a single node that had crashed on a full disk never compacted the changes that it
+/// had lost, because a distrusted run preceded them. Watches there retried forever.
+#[test]
+fn lost_changes_after_a_distrusted_run_are_compacted() {
+    let write_runs = |cluster: &mut Cluster, count: u8| {
+        put_small(cluster, 1, count);
+        compact_window(cluster, 1);
+        cluster.await_state(1, |state| state.untrimmed() == 0);
+    };
+    // The lost changes follow either trusted runs or the distrusted run itself.
+    for distrusted in [41_u64, 100] {
+        let mut cluster = Cluster::stopped([1]);
+        cluster.settings.history = HistoryLimits::default();
+        cluster.settings.tuning.run_changes = 4;
+        cluster.start_all();
+        cluster.leader();
+        cluster.await_state(1, |state| state.level() >= FEED_LEVEL);
+        write_runs(&mut cluster, 100);
+        let run = cluster.read(1, |state| state.feed().run_after(distrusted.into()));
+        assert!(cluster.node(1).state().write().runs_mut().distrust(&run.unwrap().unwrap()));
+        assert_eq!(settled_floor(&mut cluster, 1), 1);
+
+        let earlier_runs = cluster.read(1, |state| state.feed().runs().clone());
+        write_runs(&mut cluster, 10);
+        *cluster.node(1).state().write().runs_mut() = earlier_runs;
+        assert_eq!(settled_floor(&mut cluster, 1), 112);
+        assert_eq!(cluster.read(1, |state| state.feed().gap()), None);
+    }
 }
 
 #[test]
