@@ -12,8 +12,8 @@ use raft::Micros;
 use replica::bootstrap::MembershipGate;
 use replica::membership::ClusterId;
 use replica::{
-    Answer, Input, KnownNodes, MembersRequest, Outbox, Replica, ReplyTo, Report, Signals,
-    WaitingReaders,
+    Answer, Input, KnownNodes, MembersRequest, MemorySample, Outbox, Replica, ReplyTo, Report,
+    Signals, WaitingReaders,
 };
 use state::State;
 use support::clock::Clock;
@@ -332,7 +332,7 @@ impl Service {
     }
 
     /// Passes a measurement of the process to the replica.
-    pub fn report_memory(&self, sample: replica::MemorySample) {
+    pub fn report_memory(&self, sample: MemorySample) {
         self.inbox.push(Input::Memory(sample));
     }
 }
