@@ -44,8 +44,8 @@ use crate::peer::PeerTraffic;
 use crate::ports::Ports;
 use crate::shutdown::Stop;
 
-/// A node uses transparent huge pages only if its memory limit holds this many: 2 GiB on x86-64.
-const HUGE_PAGES_MIN: u64 = 1024;
+/// A node uses transparent huge pages only if its memory limit holds this many: 4 GiB on x86-64.
+const HUGE_PAGES_MIN: u64 = 2048;
 
 /// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
 /// verification, the replica restarts and reloads the state from disk.
@@ -101,7 +101,7 @@ fn run_on(
         jwt_keys: jwt_keys.clone(),
     };
     let admin = Arc::new(Admin::new(config, Arc::clone(phase), clock, node));
-    let acceptor = Acceptor::new(connections_max, Arc::clone(&counters));
+    let acceptor = Acceptor::new(connections_max, Arc::clone(&budget), Arc::clone(&counters));
     let etcd = etcd::Server::new(
         config.etcd.options.clone(),
         Arc::clone(phase),

@@ -77,9 +77,8 @@ fn divide(
         held_bytes
     };
     let request_bytes = resize(Pool::Requests, limits.request_bytes_max, free_bytes);
-    // Watches are evicted only for a shortage that the requests do not explain.
-    let without_requests = free_bytes.saturating_add_unsigned(request_bytes);
-    let watch_free_bytes = free_bytes.max(without_requests.min(0));
+    let watch_free_bytes =
+        limits.free_for_watches(free_bytes.saturating_add_unsigned(request_bytes));
     MemorySample {
         limits,
         resident_bytes,
@@ -124,7 +123,7 @@ mod tests {
 
     /// Regression: a flood of writes also shrank the pool for watches.
     #[test]
-    fn pool_for_watches_shrinks_only_by_what_the_requests_do_not_explain() {
+    fn pool_for_watches_leaves_room_for_requests_and_does_not_shrink_for_them() {
         let budget = Arc::new(Budget::new(LIMITS.request_bytes_max));
         let (mut writer, mut watcher) = (Reservation::new(&budget), Reservation::new(&budget));
         writer.set(Held { in_flight: 50 << 20, ..Held::default() });
@@ -133,7 +132,7 @@ mod tests {
             divide(LIMITS, resident * MIB, u64::MAX, &budget);
             budget.pool_bytes_max(Pool::Watches) / MIB
         };
-        assert_eq!([pool(968), pool(998)], [80, 70]);
+        assert_eq!([pool(910), pool(968), pool(998)], [90, 80, 70]);
     }
 
     #[test]

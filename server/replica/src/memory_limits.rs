@@ -62,8 +62,16 @@ impl MemoryLimits {
     /// A pool gets only half of the free memory at a time, because there are two pools, and because
     /// a request causes copies that are not charged to it.
     pub fn pool_bytes(&self, bytes_max: u64, held_bytes: u64, free_bytes: i64) -> u64 {
-        let bytes_min = (self.reserve_bytes() / 8).max(POOL_BYTES_MIN);
+        let bytes_min = (self.reserve_bytes() / 8).saturating_add_signed(free_bytes.min(0));
+        let bytes_min = bytes_min.max(POOL_BYTES_MIN);
         held_bytes.saturating_add_signed(free_bytes / 2).max(bytes_min).min(bytes_max)
+    }
+
+    /// Returns the free memory for the pool of watches, while the node without its requests is
+    /// `free_bytes` below its ceiling. That pool holds its memory for long, so it grows only as far
+    /// as leaves room for requests.
+    pub fn free_for_watches(&self, free_bytes: i64) -> i64 {
+        free_bytes.saturating_sub_unsigned(self.reserve_bytes() / 4).max(free_bytes.min(0))
     }
 
     /// Returns the size of the node at which its caches stop growing. They leave room for requests,
@@ -123,8 +131,8 @@ mod tests {
         let pool =
             |held: u64, free: i64| limits.pool_bytes(256 * MIB, held * MIB, free << 20) / MIB;
         assert_eq!(
-            [pool(0, 900), pool(50, 100), pool(100, -40), pool(0, -900)],
-            [256, 100, 80, 24]
+            [pool(0, 900), pool(50, 100), pool(100, -40), pool(0, 0), pool(0, -900)],
+            [256, 100, 80, 24, 16]
         );
     }
 

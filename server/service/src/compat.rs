@@ -107,11 +107,11 @@ pub async fn accept(
     port: Port,
     phase: Arc<RwLock<Phase>>,
     connections_max: usize,
-    _: Arc<Budget>,
+    budget: Arc<Budget>,
     counters: Arc<ClientCounters>,
 ) {
     let listener = Listener::new("client", vec![(listener, port)]);
-    Acceptor::new(connections_max, counters).run_native(listener, phase).await;
+    Acceptor::new(connections_max, budget, counters).run_native(listener, phase).await;
 }
 
 pub async fn enter(stream: TcpStream, port: &Port) -> io::Result<Option<Stream>> {

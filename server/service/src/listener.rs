@@ -20,6 +20,7 @@ use crate::native;
 use crate::service::Service;
 use crate::service::retry::RETRY_INTERVAL;
 
+use crate::limits::budget::Budget;
 use crate::limits::connection_slots::ConnectionSlots;
 pub use crate::limits::connection_slots::{ConnectionSlot, EvictionClass, InUse, SlotHandle};
 
@@ -92,9 +93,14 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Creates an acceptor for up to `connections_max` concurrent connections.
-    pub fn new(connections_max: usize, counters: Arc<ClientCounters>) -> Arc<Acceptor> {
-        let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
+    /// Creates an acceptor for up to `connections_max` concurrent connections, or fewer if `budget`
+    /// is short of memory.
+    pub fn new(
+        connections_max: usize,
+        budget: Arc<Budget>,
+        counters: Arc<ClientCounters>,
+    ) -> Arc<Acceptor> {
+        let slots = Arc::new(ConnectionSlots::new(connections_max, budget, Arc::clone(&counters)));
         let (round_robin, next_id) = (OnceLock::new(), AtomicU64::new(1));
         Arc::new(Acceptor { slots, counters, round_robin, next_id })
     }
@@ -183,7 +189,8 @@ mod tests {
             TcpStream::connect(socket.local_addr().unwrap()).await.unwrap();
         }
         let listener = Listener::new("client", vec![(socket, tls::Port::default())]);
-        let (acceptor, token) = (Acceptor::new(1, Arc::default()), Arc::new(()));
+        let (acceptor, token) =
+            (Acceptor::new(1, Arc::new(Budget::new(1 << 20)), Arc::default()), Arc::new(()));
         // Every connection has a copy of the closure, and so of the token, until its task ends.
         let open = Arc::downgrade(&token);
         let mut run = pin!(acceptor.run(listener, move |incoming, slot| {

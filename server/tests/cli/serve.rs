@@ -163,7 +163,7 @@ fn small_node_uses_no_transparent_huge_pages() {
     if !kit::require(kit::Capability::HugePages) {
         return;
     }
-    let node = Node::start_with(&["--memory-max", "1GiB"]);
+    let node = Node::start_with(&["--memory-max", "2GiB"]);
     let status = format!("/proc/{}/status", node.cluster.pid(1).unwrap());
     assert_contains(&std::fs::read_to_string(status).unwrap(), &["THP_enabled:\t0"]);
 }

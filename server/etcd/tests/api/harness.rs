@@ -58,9 +58,10 @@ impl Cluster {
         Cluster::serve(simulated, 1, Options::default()).await
     }
 
-    /// Starts one node with these settings of its replica.
+    /// Starts one node with these settings of its replica. It serves partial snapshots.
     pub(crate) async fn with_settings(settings: simulated::Settings) -> Cluster {
-        Cluster::serve(simulated::Cluster::with_settings(1, settings), 1, Options::default()).await
+        let options = Options { partial_snapshots: true, ..Options::default() };
+        Cluster::serve(simulated::Cluster::with_settings(1, settings), 1, options).await
     }
 
     /// Starts a cluster that has not elected its first leader yet.
@@ -100,7 +101,10 @@ impl Cluster {
             tasks.spawn(Upkeep::new(Arc::clone(simulated.service(id)), Some(attributes)).run());
             let server = Server::new(options, phase, None);
             let listener = Listener::new("etcd", vec![(listener, Port::default())]);
-            tasks.spawn(server.accept(listener, Acceptor::new(connections_max, Arc::default())));
+            let budget = Arc::new(service::budget::Budget::new(1 << 20));
+            tasks.spawn(
+                server.accept(listener, Acceptor::new(connections_max, budget, Arc::default())),
+            );
             addresses.push(address);
         }
         let (simulated, is_paused) = (Arc::new(Mutex::new(simulated)), Arc::default());

@@ -9,15 +9,19 @@ use toml::Value;
 use super::settings::{SETTINGS, Setting};
 use super::{Loaded, NodeConfig};
 
+/// The settings whose default no single value stands for. The first differs between reads and
+/// watches, and the others follow the memory limit.
+const VARYING_DEFAULTS: [&str; 4] =
+    ["history-bytes-max", "cache-bytes-max", "client-bytes-max", "watch-bytes-max"];
+
 impl Loaded {
     /// All settings as a TOML file, each with a comment that names its origin.
     pub fn to_file(&self) -> String {
         let mut text = format!("# Effective configuration of node {}.\n\n", self.config.id);
         for setting in SETTINGS.iter().filter(|setting| setting.flag != "peers") {
-            // This default differs between reads and watches, so no value stands for it.
-            let is_split =
-                setting.flag == "history-bytes-max" && !self.given.contains_key(setting.flag);
-            let line = match self.value_text(setting).filter(|_| !is_split) {
+            let varies =
+                VARYING_DEFAULTS.contains(&setting.flag) && !self.given.contains_key(setting.flag);
+            let line = match self.value_text(setting).filter(|_| !varies) {
                 Some(value_text) => format!("{} = {}", setting.key(), literal(&value_text)),
                 None => format!("# {}: {}", setting.key(), setting.default_text()),
             };
@@ -157,6 +161,8 @@ pub(crate) fn literal(value_text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use std::ffi::OsString;
 
     use super::*;
@@ -217,7 +223,7 @@ mod tests {
         let (_, loaded) = load("", &[], &[]);
         let lines = loaded.to_file();
         let unknown = lines.lines().filter_map(|line| line.strip_prefix("# ")?.split_once(':'));
-        let unknown: Vec<&str> = unknown.map(|(key, _)| key).collect();
+        let unknown: BTreeSet<&str> = unknown.map(|(key, _)| key).collect();
         let without_default = [
             "admin_listen",
             "metrics_listen",
@@ -243,6 +249,9 @@ mod tests {
             "space_max",
             "memory_max",
             "history_bytes_max",
+            "watch_bytes_max",
+            "client_bytes_max",
+            "cache_bytes_max",
             "lease_reads",
             "stale_reads_max",
             "replace_wiped_after",
@@ -284,6 +293,6 @@ mod tests {
             "zookeeper_no_ttl_znodes",
             "zookeeper_servers",
         ];
-        assert_eq!(unknown, without_default);
+        assert_eq!(unknown, without_default.into());
     }
 }

@@ -176,6 +176,14 @@ impl Budget {
         held + connections.min(self.pool_bytes_max(pool) / 2)
     }
 
+    /// Returns how many connections a node that is short of memory can afford: those whose fixed
+    /// cost fits into its half of [`Pool::Watches`]. `None` while that pool has its full size.
+    pub(crate) fn connections_max(&self) -> Option<usize> {
+        let bytes_max = self.pool_bytes_max(Pool::Watches);
+        let count = usize::try_from(bytes_max / 2 / CONNECTION_BYTES).ok();
+        count.filter(|_| bytes_max < self.full_bytes_max(Pool::Watches))
+    }
+
     /// Returns the limit of one pool in bytes.
     #[inline]
     pub fn pool_bytes_max(&self, pool: Pool) -> u64 {

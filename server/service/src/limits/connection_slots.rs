@@ -3,6 +3,7 @@
 //! The table chooses the connection that yields at the limit. A connection without a
 //! slot is a *guest*: it may complete its handshake and log in, and then gets a slot or an error.
 //! An administrator takes a reserved place instead, and so evicts no client.
+//! A node that is short of memory has a lower limit, which applies only to new connections.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -23,6 +24,7 @@ use self::activity::Activity;
 pub use self::activity::InUse;
 pub use self::table::EvictionClass;
 use self::table::{Entry, Table};
+use crate::limits::budget::Budget;
 use crate::limits::counters::{ClientCounters, Rejection};
 use crate::limits::transport::HANDSHAKE_TIMEOUT;
 
@@ -42,6 +44,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct ConnectionSlots {
     max: usize,
+    budget: Arc<Budget>,
     counters: Arc<ClientCounters>,
     table: Mutex<Table<Task>>,
     /// The latest aborted tasks. Each keeps its socket until the runtime has dropped it.
@@ -71,9 +74,9 @@ pub struct SlotHandle {
 
 impl ConnectionSlots {
     /// Creates `max` free slots.
-    pub fn new(max: usize, counters: Arc<ClientCounters>) -> ConnectionSlots {
+    pub fn new(max: usize, budget: Arc<Budget>, counters: Arc<ClientCounters>) -> ConnectionSlots {
         let (table, (evicted, warnings)) = (Mutex::new(Table::new()), Default::default());
-        ConnectionSlots { max, counters, table, evicted, created: Instant::now(), warnings }
+        ConnectionSlots { max, budget, counters, table, evicted, created: Instant::now(), warnings }
     }
 
     /// Waits until few evicted connections are still open. A listener calls this before it accepts
@@ -122,10 +125,18 @@ impl ConnectionSlots {
         drop(sender.send(ConnectionSlot(SlotHandle { slots: Arc::clone(self), id, activity })));
     }
 
+    /// Returns the current number of slots, and what has set it.
+    fn limit(&self) -> (usize, &'static str) {
+        match self.budget.connections_max().filter(|max| *max < self.max) {
+            Some(max) => (max, "below --connections-max because the node is short of memory"),
+            None => (self.max, "--connections-max"),
+        }
+    }
+
     /// Returns whether a slot is available for a connection of `class`, after an eviction if
     /// necessary.
     fn make_room(&self, table: &mut Table<Task>, class: EvictionClass, address: IpAddr) -> bool {
-        if table.slots() < self.max {
+        if table.slots() < self.limit().0 {
             return true;
         }
         let now = Instant::now();
@@ -155,21 +166,20 @@ impl ConnectionSlots {
         self.counters.connections.reject(Rejection::Full);
         let now = Micros(u64::try_from(self.created.elapsed().as_micros()).unwrap_or(u64::MAX));
         let Some(left_out) = self.warnings.try_acquire(now) else { return };
+        let (max, origin) = self.limit();
         tracing::warn!(
             %address,
             held = table.slots_of(address),
             left_out,
-            "this node has reached its limit of {} connections (--connections-max): {action}",
-            self.max
+            "this node has reached its limit of {max} connections ({origin}): {action}"
         );
     }
 
     fn reject(&self, table: &Table<Task>, address: IpAddr) -> Error {
         self.report(table, address, "rejecting a new client");
-        let message = format!(
-            "this node has reached its limit of {} connections (--connections-max); retry later",
-            self.max
-        );
+        let (max, origin) = self.limit();
+        let message =
+            format!("this node has reached its limit of {max} connections ({origin}); retry later");
         Error::not_done(ErrorCode::TooManyRequests, message)
     }
 }

@@ -4,6 +4,7 @@ use tokio::time::{advance, timeout};
 
 use super::EvictionClass::{Guest, Known, Nobody, Reserved};
 use super::*;
+use crate::limits::budget::Pool;
 
 struct Node {
     slots: Arc<ConnectionSlots>,
@@ -18,7 +19,8 @@ struct Client {
 
 impl Node {
     fn new(max: usize) -> Node {
-        Node { slots: Arc::new(ConnectionSlots::new(max, Arc::default())), last_id: 0 }
+        let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
+        Node { slots: Arc::new(ConnectionSlots::new(max, budget, Arc::default())), last_id: 0 }
     }
 
     async fn accept(&mut self, host: u8) -> Client {
@@ -134,4 +136,22 @@ async fn administrator_always_connects_and_the_extra_connections_are_bounded() {
     assert!(!clients[0].is_evicted().await, "a flood from one host spares another host's guest");
     drop((user, clients));
     assert_eq!(node.count(Reserved) + node.count(Guest) + node.slots.table.lock().slots(), 0);
+}
+
+/// Regression: a node that was full of keys accepted thousands of connections, and was killed.
+#[tokio::test(start_paused = true)]
+async fn node_that_is_short_of_memory_accepts_fewer_connections() {
+    let mut node = Node::new(10);
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        clients.push(node.connect(1, Nobody).await.unwrap());
+    }
+    node.slots.budget.resize(Pool::Watches, 64 << 10);
+    let Err(error) = node.connect(1, Nobody).await else { panic!("two connections fit") };
+    assert!(error.message.contains("2 connections (below --connections-max"), "{error:?}");
+    for client in &mut clients {
+        assert!(!client.is_evicted().await);
+    }
+    node.slots.budget.resize(Pool::Watches, 128 << 10);
+    assert!(node.connect(1, Nobody).await.is_ok());
 }

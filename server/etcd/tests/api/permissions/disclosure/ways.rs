@@ -30,7 +30,7 @@ const NATIVE_WITHOUT_CONTENT: &str = "PING STATUS MEMBERS CHANGE_MEMBERS TRANSFE
     DELETE DELETE_RANGE COMPACT JUMP_AHEAD KEEP_PLACE APPEND WATCH_CANCEL WATCH_PROGRESS \
     SESSION_OPEN SESSION_KEEP_ALIVE SESSION_CLOSE LOCK_ACQUIRE LOCK_RELEASE LOCK_QUERY LOCK_CLAIM \
     IMPORT LEASE_GRANT LEASE_REVOKE LEASES IMPORT_TREE SET_PRIORITY SET_QUOTA REMOVE_QUOTA CLIENTS \
-    LOG_WRITE LOG_PREVIEW";
+    LOG_WRITE LOG_PREVIEW COMPARE_AND_SET SURVEY";
 /// The same for etcd's methods. Those of `Auth` name only users, roles and permissions.
 const ETCD_WITHOUT_CONTENT: &str = "KV/Compact Lease/LeaseGrant Lease/LeaseRevoke \
     Lease/LeaseKeepAlive Lease/LeaseLeases Lock/Lock Lock/Unlock Election/Campaign \
@@ -208,6 +208,7 @@ fn others(stored: &Stored) -> Vec<Way> {
     let election = LeaderRequest { name: "other".into() };
     let (data, children) =
         (ZnodeRequest::get_data(ZNODE, false), ZnodeRequest::get_children(ZNODE, false));
+    let names = children.clone().with_opcode(op::GET_CHILDREN);
     vec![
         Way::log(read(None)),
         Way::log(read(Some(("consumer".into(), stored.consumer_epoch)))),
@@ -222,11 +223,9 @@ fn others(stored: &Stored) -> Vec<Way> {
         Way::etcd("Leader", &election),
         Way::etcd("Observe", &election),
         Way::etcd("Snapshot", &()),
-        Way::znode(
-            ZnodeRequest::multi(&[data.clone(), children.clone()]).with_opcode(op::MULTI_READ),
-        ),
+        Way::znode(ZnodeRequest::multi(&[data.clone(), names.clone()]).with_opcode(op::MULTI_READ)),
         Way::znode(data),
-        Way::znode(children.clone().with_opcode(op::GET_CHILDREN)),
+        Way::znode(names),
         Way::znode(children),
     ]
 }
