@@ -48,7 +48,8 @@ impl Space {
         } else {
             return None;
         };
-        Some(self.after(at, cause))
+        // A member that has discarded its log ignores its election timer.
+        Some(self.after(at, cause)).filter(|step| step.next != at)
     }
 
     /// Verifies that eager steps, which the search takes before all others, hide no behaviour.

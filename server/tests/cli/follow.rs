@@ -268,12 +268,19 @@ fn agent_archives_a_cluster_whose_disk_is_full() {
     // The first rejections may only mean that the node is still freeing its log.
     let is_full = || node.run(&["status", "--ready", "--timeout", "3s"]).stderr.contains("is full");
     (0..1_000).find(|key| fill(key).code != Some(0) && is_full()).unwrap();
-    node.with_client(ClientOptions::default(), async |client| {
-        // Use up the headroom for sessions. A forgotten session stays open for its TTL.
-        while let Ok(session) = client.session(Duration::from_mins(10), "").await {
-            std::mem::forget(session);
-        }
-    });
+    // Use up this host's share of the headroom for sessions, of which one connection gets only a
+    // part. A forgotten session stays open for its TTL.
+    let opens_sessions = || {
+        node.with_client(ClientOptions::default(), async |client| {
+            let mut has_opened = false;
+            while let Ok(session) = client.session(Duration::from_mins(10), "").await {
+                std::mem::forget(session);
+                has_opened = true;
+            }
+            has_opened
+        })
+    };
+    while opens_sessions() {}
     let agent = archive.follow(&node, &[]);
     agent.wait_for(1);
     agent.wait_for_log("locking failed");

@@ -162,7 +162,6 @@ pub(crate) fn literal(value_text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
     use std::ffi::OsString;
 
     use super::*;

@@ -198,9 +198,11 @@ fn checkpoint_omits_an_uncommitted_membership() {
         let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
         fill(&mut cluster, leader, 200);
         let committed = cluster.node(leader).raft().membership().clone();
-        cluster.isolate(leader);
         let node = if removes_leader { leader } else { leader % 3 + 1 };
         cluster.ask(leader, MembersRequest::Change(MemberChange::Remove { node }));
+        cluster.run_until(|it| (it.node(leader).raft().membership() != &committed).then_some(()));
+        cluster.isolate(leader);
+        (1..=3).for_each(|id| drop(cluster.hold_back(id, |_| true)));
         time_until(&mut cluster, |it| it.node(leader).raft().role() != RoleKind::Leader);
         cluster.leader();
         assert_eq!(newest_checkpoint(&mut cluster, leader), None);

@@ -10,7 +10,7 @@ use protocol::Operation;
 use raft::{Discarded, NodeId, RecoveryId};
 use replica::membership::LocalMembership;
 use replica::peer_message::PeerMessage;
-use replica::simulated::Recorder;
+use replica::simulated::{Recorder, charter};
 use replica::{Input, ReplicaError, finish_discard};
 use state::{Command, RELEASE_0_2_LEVEL, State, encode_operations};
 
@@ -183,8 +183,7 @@ fn follower_sends_no_raft_message_after_it_has_recorded_the_discard() {
 #[test]
 fn recovering_follower_stays_in_recovery_through_a_discard() {
     let (mut cluster, _, follower) = with_half_full_follower(KEYS);
-    let recovering =
-        LocalMembership { doubt: Some(RecoveryId(7)), ..record(&mut cluster, follower) };
+    let recovering = LocalMembership { doubt: Some(RecoveryId(7)), ..charter(3) };
     cluster.crash(follower);
     let mut engine = cluster.settings.open(follower, cluster.disk(follower)).0.engine;
     engine.set_application_meta(recovering.encode()).expect("no fault is injected");
@@ -288,7 +287,10 @@ fn follower_counts_the_free_space_beside_its_data() {
         let puts: Vec<_> = numbers.by_ref().take(500).map(put).collect();
         cluster.execute(leader, &Command::Transaction { operations: encode_operations(&puts) });
     }
-    (0..60).for_each(|_| assert!(put(&mut cluster, leader, 0)));
+    let keys_end = cluster.node(leader).raft().last_index();
+    while cluster.node(leader).raft().log_start().index < keys_end {
+        assert!(put(&mut cluster, leader, 0));
+    }
     cluster.reconnect(follower);
     cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
     cluster.restart(follower);

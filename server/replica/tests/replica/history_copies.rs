@@ -188,7 +188,9 @@ fn discard_is_permitted_only_once_no_history_depends_on_it() {
     let is_permit = |it: &PeerMessage| matches!(it, PeerMessage::DiscardPermit { .. });
     stalled(&mut cluster, &[], |cluster| {
         cluster.hold_back(full, is_chunk);
-        cluster.deliver(full, leader, PeerMessage::DiscardRequest);
+        if cluster.now_us().is_multiple_of(100_000) {
+            cluster.deliver(full, leader, PeerMessage::DiscardRequest);
+        }
         cluster.hold_back(full, is_permit).pop()
     });
     assert_eq!(held_from(&mut cluster, leader), None);

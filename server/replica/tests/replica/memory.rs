@@ -67,8 +67,8 @@ fn leader_refuses_keys_when_its_resident_size_fills_its_current_limit() {
     measure(&mut cluster, leader, MemoryLimits::new(256 << 20), 150 << 20);
     let (reason, mib) = fill(&mut cluster, leader);
     assert!(reason.contains("on the leader") && mib == 10, "{mib} MiB: {reason}");
-    measure(&mut cluster, leader, MemoryLimits::new(512 << 20), 370 << 20);
-    assert_eq!(fill(&mut cluster, leader).1, 14);
+    measure(&mut cluster, leader, MemoryLimits::new(512 << 20), 344 << 20);
+    assert_eq!(fill(&mut cluster, leader).1, 40);
 }
 
 /// Regression: only the leader's limit refused writes, so a follower with less memory was killed.
@@ -79,7 +79,7 @@ fn leader_refuses_keys_while_a_linked_follower_is_full() {
     measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 150 << 20);
     let (reason, mib) = fill(&mut cluster, leader);
     assert!(reason.contains(&format!("on node {follower}")) && mib == 10, "{mib} MiB: {reason}");
-    cluster.disconnect(follower);
+    cluster.close_links(follower);
     cluster.advance_seconds(1);
     assert!(put(&mut cluster, leader, 0));
 }

@@ -365,6 +365,7 @@ fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
 #[test]
 fn failed_snapshot_attempts_leak_no_space() {
     let (mut cluster, _, follower, keys) = with_follower_behind();
+    cluster.node(follower).tuning_mut().discard_failures_min = u32::MAX;
     let used = cluster.disk(follower).used_bytes();
     cluster.disk(follower).set_capacity(Some(used));
     cluster.reconnect(follower);
