@@ -11,7 +11,7 @@ from holdfast_client import Client
 from limits import floods
 from limits.figures import Figure
 from limits.floods import Flood, Keys
-from limits.resources import MIB, Limit, LimitedCluster
+from limits.resources import MIB, Limit, LimitedCluster, memory_cgroup
 
 PEAK_RATIO_MAX = 0.95
 CAPACITY_RATIO_MIN = 0.85
@@ -73,10 +73,12 @@ def compare_capacity(program: str, old_program: str, limit: Limit, keys: Keys) -
     cluster = LimitedCluster(old_program, limit, size=1)
     with cluster.running():
         floods.store_large_values(cluster)
-        old_stored = asyncio.run(keys.fill(cluster, 1))
+        old_stored = asyncio.run(keys.fill(cluster, 1, may_exit=True))
         yield Figure(f"{keys.name} / the {old_stored} of the previous release", stored / old_stored, minimum=CAPACITY_RATIO_MIN)
         cluster.kill(1)
         cluster.take_peak_bytes()
+        # The kernel may have killed the previous release.
+        cluster.cgroups[1] = memory_cgroup(limit.cgroup_bytes)
         cluster.program = cluster.server_program = program
         cluster.start()
         await_keys(cluster, old_stored)

@@ -143,8 +143,8 @@ class Keys:
     # Keys in ascending order fill the nodes of the index, and so take less memory.
     is_ascending: bool = False
 
-    async def fill(self, cluster: Cluster, node: int, first_batch: int = 0) -> int:
-        """Writes until the cluster refuses keys, and returns how many it has accepted."""
+    async def fill(self, cluster: Cluster, node: int, first_batch: int = 0, may_exit: bool = False) -> int:
+        """Writes until the cluster refuses keys, or until `node` exits if it may, and returns how many keys were accepted."""
         count, numbers = 400_000 // (self.key_bytes + 60), itertools.count(first_batch)
         pattern = b"k/########/%04d" if self.is_ascending else b"k/%04d/########"
         puts = [Put((pattern % number).ljust(self.key_bytes, b"k"), b"v" * 60) for number in range(count)]
@@ -175,6 +175,8 @@ class Keys:
             # A flood can displace the connection.
             while not await write_until_full():
                 await asyncio.sleep(0.5)
+                if may_exit and cluster.processes[node].poll() is not None:
+                    return
                 cluster.require_running()
 
         await asyncio.gather(*(write() for _ in range(1 if self.is_ascending else WRITERS)))

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::Opening;
 use crate::disk::Disk;
+use crate::disk::blocking::was_refused;
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 use crate::meta;
@@ -63,19 +64,24 @@ impl Opening<'_> {
             let name = checkpoint_name(name);
             name.is_some_and(|name| !matches!(name, CheckpointName::Quarantined))
         };
-        self.remove_matching(SLOT_DIR, is_slot)?;
-        self.remove_matching(CHECKPOINT_DIR, is_checkpoint)
+        // A full file system can refuse a removal until another one has freed some space.
+        self.remove_matching(SLOT_DIR, is_slot, true)?;
+        self.remove_matching(CHECKPOINT_DIR, is_checkpoint, true)?;
+        self.remove_matching(SLOT_DIR, is_slot, false)?;
+        self.remove_matching(CHECKPOINT_DIR, is_checkpoint, false)
     }
 
     fn remove_matching(
         &mut self,
         dir: &str,
         is_match: impl Fn(&str) -> bool,
+        skips_refused: bool,
     ) -> Result<(), OpenError> {
         // The node's first startup may have crashed before it created this subdirectory.
         self.make_dir(dir)?;
         for name in self.io.list(dir)?.into_iter().filter(|name| is_match(name)) {
-            self.io.remove_if_exists(&format!("{dir}/{name}"))?;
+            let removed = self.io.remove_if_exists(&format!("{dir}/{name}"));
+            if skips_refused { was_refused(removed).map(drop) } else { removed }?;
         }
         self.io.sync_dir(dir)
     }

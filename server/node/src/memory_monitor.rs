@@ -32,7 +32,7 @@ pub(crate) async fn run(
     budget: Arc<Budget>,
     phase: Arc<RwLock<Phase>>,
 ) {
-    let mut system = SystemMemory::read();
+    let (mut system, mut pools) = (SystemMemory::read(), Pools::new(budget));
     loop {
         let next_reading = Instant::now() + SYSTEM_INTERVAL;
         let earlier = std::mem::replace(&mut limits, settings.limits(&system));
@@ -46,7 +46,7 @@ pub(crate) async fn run(
                 spawn_blocking(release_free_pages).await.ok();
                 resident = resident_bytes();
             }
-            let sample = divide(limits, resident, affordable_bytes, &budget);
+            let sample = pools.divide(limits, resident, affordable_bytes);
             if let Phase::Serving(service) = &*phase.read() {
                 service.report_memory(sample);
             }
@@ -59,33 +59,52 @@ pub(crate) async fn run(
     }
 }
 
-/// Resizes the pools of a process that has `resident_bytes`, and to which the system can give
-/// `affordable_bytes`.
-fn divide(
-    limits: MemoryLimits,
-    resident_bytes: u64,
-    affordable_bytes: u64,
-    budget: &Budget,
-) -> MemorySample {
-    let left_of = |bytes: u64| bytes.checked_signed_diff(resident_bytes).unwrap_or(i64::MAX);
-    let (own_bytes, system_bytes) = (left_of(limits.ceiling_bytes()), left_of(affordable_bytes));
-    // Another process can keep the pools from growing, but cannot have this node's clients evicted.
-    let free_bytes = own_bytes.min(system_bytes.max(0));
-    let resize = |pool, bytes_max, free_bytes| {
-        let held_bytes = budget.pool_bytes(pool);
-        budget.resize(pool, limits.pool_bytes(bytes_max, held_bytes, free_bytes));
-        held_bytes
-    };
-    let request_bytes = resize(Pool::Requests, limits.request_bytes_max, free_bytes);
-    let watch_free_bytes =
-        limits.free_for_watches(free_bytes.saturating_add_unsigned(request_bytes));
-    MemorySample {
-        limits,
-        resident_bytes,
-        request_bytes,
-        request_bytes_max: budget.bytes_max(),
-        watch_bytes: resize(Pool::Watches, limits.watch_bytes_max, watch_free_bytes),
-        spare_bytes: own_bytes.min(system_bytes),
+/// Sizes the pools for clients.
+struct Pools {
+    budget: Arc<Budget>,
+    /// The resident size without requests. It changes by no more than a measurement proves.
+    idle_bytes: u64,
+}
+
+impl Pools {
+    fn new(budget: Arc<Budget>) -> Pools {
+        Pools { budget, idle_bytes: 0 }
+    }
+
+    /// Resizes the pools of a process that has `resident_bytes`, and to which the system can give
+    /// `affordable_bytes`.
+    fn divide(
+        &mut self,
+        limits: MemoryLimits,
+        resident_bytes: u64,
+        affordable_bytes: u64,
+    ) -> MemorySample {
+        let left_of = |bytes: u64| bytes.checked_signed_diff(resident_bytes).unwrap_or(i64::MAX);
+        let (own_bytes, system_bytes) =
+            (left_of(limits.ceiling_bytes()), left_of(affordable_bytes));
+        // Another process can keep the pools from growing, but cannot have this node's clients evicted.
+        let free_bytes = own_bytes.min(system_bytes.max(0));
+        let [request_bytes, watch_bytes] =
+            [Pool::Requests, Pool::Watches].map(|pool| self.budget.pool_bytes(pool));
+        self.idle_bytes =
+            self.idle_bytes.clamp(resident_bytes.saturating_sub(request_bytes), resident_bytes);
+        let reservable_bytes = limits.reservable_bytes(self.idle_bytes);
+        let request_bytes_max = limits.pool_bytes(reservable_bytes, request_bytes, free_bytes);
+        self.budget.resize(Pool::Requests, request_bytes_max);
+        let watch_free_bytes =
+            limits.free_for_watches(free_bytes.saturating_add_unsigned(request_bytes));
+        let watch_bytes_max =
+            limits.pool_bytes(limits.watch_bytes_max, watch_bytes, watch_free_bytes);
+        self.budget.resize(Pool::Watches, watch_bytes_max);
+        let spare_bytes = own_bytes.min(system_bytes);
+        MemorySample {
+            limits,
+            resident_bytes,
+            request_bytes,
+            request_bytes_max,
+            watch_bytes,
+            spare_bytes,
+        }
     }
 }
 
@@ -112,13 +131,26 @@ mod tests {
     fn pool_shrinks_as_the_node_fills_and_evicts_its_largest_holder() {
         let budget = Arc::new(Budget::new(LIMITS.request_bytes_max));
         let (mut large, mut small) = (Reservation::new(&budget), Reservation::new(&budget));
-        let pool = |resident| divide(LIMITS, resident * MIB, u64::MAX, &budget).request_bytes_max;
+        let mut pools = Pools::new(Arc::clone(&budget));
+        let mut pool = |resident| pools.divide(LIMITS, resident * MIB, u64::MAX).request_bytes_max;
         assert_eq!([pool(100), pool(828)], [256 * MIB, 50 * MIB]);
         large.hold(40 << 20);
         small.hold(1 << 20);
-        assert_eq!((pool(928), budget.evictions()), (41 * MIB, 0));
-        assert_eq!(pool(948), 31 * MIB);
+        assert_eq!((pool(869), budget.evictions()), (141 * MIB / 2, 0));
+        assert_eq!(pool(948), 16 * MIB);
         assert!(large.holder().eviction().is_some() && small.holder().eviction().is_none());
+    }
+
+    /// Regression: the pool grew with uploads that had yet to arrive, and they then killed the node.
+    #[test]
+    fn reserved_memory_does_not_count_as_free() {
+        let budget = Arc::new(Budget::new(LIMITS.request_bytes_max));
+        let (mut pools, mut uploads) = (Pools::new(Arc::clone(&budget)), Reservation::new(&budget));
+        for _ in 0..10 {
+            let bytes_max = pools.divide(LIMITS, 828 * MIB, u64::MAX).request_bytes_max;
+            uploads.hold(usize::try_from(bytes_max).unwrap());
+        }
+        assert_eq!(budget.bytes_max(), 75 * MIB);
     }
 
     /// Regression: a flood of writes also shrank the pool for watches.
@@ -129,7 +161,7 @@ mod tests {
         writer.set(Held { in_flight: 50 << 20, ..Held::default() });
         watcher.set(Held { watches: 80 << 20, ..Held::default() });
         let pool = |resident| {
-            divide(LIMITS, resident * MIB, u64::MAX, &budget);
+            Pools::new(Arc::clone(&budget)).divide(LIMITS, resident * MIB, u64::MAX);
             budget.pool_bytes_max(Pool::Watches) / MIB
         };
         assert_eq!([pool(910), pool(968), pool(998)], [90, 80, 70]);
@@ -140,7 +172,7 @@ mod tests {
         let budget = Arc::new(Budget::new(LIMITS.request_bytes_max));
         let mut client = Reservation::new(&budget);
         client.hold(100 << 20);
-        let sample = divide(LIMITS, 500 * MIB, 300 * MIB, &budget);
+        let sample = Pools::new(Arc::clone(&budget)).divide(LIMITS, 500 * MIB, 300 * MIB);
         assert_eq!((sample.spare_bytes, sample.request_bytes_max), (-(200 << 20), 100 * MIB));
         assert_eq!(budget.evictions(), 0);
     }

@@ -6,7 +6,7 @@
 //!                                                    └─────────── reserve ───────────┘
 //! ```
 //!
-//! Clients and then caches borrow what the state does not use of its share. The unassigned half of
+//! Clients and then caches borrow what the state does not use of its share. The unassigned part of
 //! the reserve covers the kernel's memory, and what a node allocates before it notices a shortage.
 
 /// The reserve is this fraction (1/N) of the limit, plus [`RESERVE_BASE_BYTES`].
@@ -51,9 +51,11 @@ impl MemoryLimits {
         self.limit_bytes - self.reserve_bytes()
     }
 
-    /// Returns the resident size up to which clients and caches get memory.
+    /// Returns the resident size up to which clients and caches get memory. Half of the reserve stays
+    /// unassigned, or more on a small node, whose buffers for replication weigh more.
     pub fn ceiling_bytes(&self) -> u64 {
-        self.limit_bytes - self.reserve_bytes() / 2
+        let reserve = self.reserve_bytes();
+        self.limit_bytes - (reserve / 2).max(RESERVE_BASE_BYTES.min(reserve / 3 * 2))
     }
 
     /// Returns the current limit of a pool for clients that holds `held_bytes` of at most
@@ -65,6 +67,13 @@ impl MemoryLimits {
         let bytes_min = (self.reserve_bytes() / 8).saturating_add_signed(free_bytes.min(0));
         let bytes_min = bytes_min.max(POOL_BYTES_MIN);
         held_bytes.saturating_add_signed(free_bytes / 2).max(bytes_min).min(bytes_max)
+    }
+
+    /// Returns the most that requests may reserve on a node that has `idle_bytes` without them.
+    /// Reserved memory becomes resident later, so the free memory alone would promise it twice.
+    pub fn reservable_bytes(&self, idle_bytes: u64) -> u64 {
+        let bytes = self.ceiling_bytes().saturating_sub(idle_bytes) / 4 * 3;
+        bytes.max(POOL_BYTES_MIN).min(self.request_bytes_max)
     }
 
     /// Returns the free memory for the pool of watches, while the node without its requests is

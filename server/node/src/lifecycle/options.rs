@@ -129,6 +129,9 @@ pub(super) fn replica_options(
         ..raft::Config::new(NodeId(config.id))
     };
     raft.cache_bytes_max = log_cache_bytes(config.memory, raft.cache_bytes_max);
+    // A follower that catches up gets its window from the disk, and each entry is encoded once more.
+    let window_bytes = log_cache_bytes(config.memory, 2 * raft.window_bytes_max) / 2;
+    raft.window_bytes_max = window_bytes.max(raft.append_bytes_max.into());
     raft.lease = config.lease_reads.then(|| raft.lease_max());
     let quota_bytes = if config.space_bytes_max > 0 { config.space_bytes_max } else { u64::MAX };
     Ok(ReplicaOptions {

@@ -227,10 +227,11 @@ fn power_failure_at_any_step_of_a_discard_leaves_an_empty_node_that_keeps_its_pr
 }
 
 /// Regression: the discard wrote `META` before it deleted anything, so a full disk prevented every
-/// start.
+/// start. So did a file system that refused the first removal.
 #[test]
 fn discard_needs_no_free_space() {
     let (mut cluster, follower, promised) = with_discarding_follower();
+    cluster.disk(follower).fail_next(OpKind::Remove, ErrorKind::StorageFull);
     cluster.disk(follower).set_capacity(Some(cluster.disk(follower).used_bytes()));
     assert_starts_empty(&mut cluster, follower, promised);
 }
