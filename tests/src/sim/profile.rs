@@ -922,7 +922,8 @@ impl Shape {
             sync_us: self.disk_us / 2..=self.disk_us * 4,
             stall_ppm: if stalls { 3_000 } else { 0 },
             stall_us: 1_000..=800_000,
-            refusal_ppm: 200_000,
+            // These small disks are nearly full for most of a run, so no checkpoint would complete.
+            refusal_ppm: if profile == Profile::Capacity { 0 } else { 200_000 },
             torn_ppm,
             crash_keeps_all_ppm: keeps_all,
             crash_drops_all_ppm: drops_all,
