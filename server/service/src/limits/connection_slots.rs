@@ -284,7 +284,7 @@ impl SlotHandle {
         if current == EvictionClass::Reserved {
             return Ok(());
         }
-        if current == EvictionClass::Guest && table.slots() >= slots.max {
+        if current == EvictionClass::Guest && table.slots() >= slots.limit().0 {
             let is_reserved =
                 is_administrator && table.count(EvictionClass::Reserved) < RESERVED_MAX;
             if is_reserved || !slots.make_room(table, class, address) {
