@@ -82,7 +82,7 @@ impl Pools {
         let left_of = |bytes: u64| bytes.checked_signed_diff(resident_bytes).unwrap_or(i64::MAX);
         let (own_bytes, system_bytes) =
             (left_of(limits.ceiling_bytes()), left_of(affordable_bytes));
-        // Another process can keep the pools from growing, but cannot have this node's clients evicted.
+        // Another process can keep the pools from growing, but cannot have clients evicted.
         let free_bytes = own_bytes.min(system_bytes.max(0));
         let [request_bytes, watch_bytes] =
             [Pool::Requests, Pool::Watches].map(|pool| self.budget.pool_bytes(pool));
@@ -141,7 +141,7 @@ mod tests {
         assert!(large.holder().eviction().is_some() && small.holder().eviction().is_none());
     }
 
-    /// Regression: the pool grew with uploads that had yet to arrive, and they then killed the node.
+    /// Regression: the pool grew with uploads that had yet to arrive, which killed the node.
     #[test]
     fn reserved_memory_does_not_count_as_free() {
         let budget = Arc::new(Budget::new(LIMITS.request_bytes_max));

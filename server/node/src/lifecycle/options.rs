@@ -129,7 +129,7 @@ pub(super) fn replica_options(
         ..raft::Config::new(NodeId(config.id))
     };
     raft.cache_bytes_max = log_cache_bytes(config.memory, raft.cache_bytes_max);
-    // A follower that catches up gets its window from the disk, and each entry is encoded once more.
+    // A follower that catches up gets its window from the disk, and each entry is encoded again.
     let window_bytes = log_cache_bytes(config.memory, 2 * raft.window_bytes_max) / 2;
     raft.window_bytes_max = window_bytes.max(raft.append_bytes_max.into());
     raft.lease = config.lease_reads.then(|| raft.lease_max());
