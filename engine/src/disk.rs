@@ -319,8 +319,8 @@ pub trait Disk {
         None
     }
 
-    /// Returns by how many bytes the directory can still grow, or `None` if that is unknown. Makes a
-    /// system call, so it suits only rare decisions.
+    /// Returns by how many bytes the directory can still grow, or `None` if that is unknown. Makes
+    /// a system call, so it suits only rare decisions.
     fn unused_bytes(&self) -> Option<u64> {
         None
     }

@@ -571,7 +571,8 @@ impl Opening<'_> {
         let stale_parts = self.remove_each(checkpoints.stale_parts)?;
         for (index, check) in checkpoints.bad {
             assert!(index <= log.index.last().index);
-            // Without the corrupt file, the next start would take a superseded one for the fallback.
+            // Without the corrupt file, the next start would take a superseded one for the
+            // fallback.
             let path = if superseded.is_empty() {
                 self.quarantine(index)?
             } else {

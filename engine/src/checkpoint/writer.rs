@@ -375,8 +375,8 @@ impl CheckpointWriter {
         Ok(self.proceed(disk))
     }
 
-    /// Handles an I/O error. A failed read-back fails only this checkpoint, and so does a refusal. A
-    /// lack of space beyond the next write is ignored. Other errors halt the engine.
+    /// Handles an I/O error. A failed read-back fails only this checkpoint, and so does a refusal.
+    /// A lack of space beyond the next write is ignored. Other errors halt the engine.
     fn handle_error(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
         if let Some(bytes) = self.fallback_bytes.take()
             && is_refusal(&error)

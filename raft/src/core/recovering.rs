@@ -39,8 +39,8 @@ impl Core {
 
     /// Detects data loss and starts a recovery from it. `acknowledged` is the leader's match index
     /// for this member. A log that ends before that index proves a loss: the directory was restored
-    /// from an older copy, or the disk dropped durable writes. Votes may be lost too. The entries of
-    /// a discarded log are no such proof.
+    /// from an older copy, or the disk dropped durable writes. Votes may be lost too. The entries
+    /// of a discarded log are no such proof.
     pub(crate) fn detect_data_loss(&mut self, acknowledged: LogIndex) {
         let known = self.log.last_index().max(self.promised_id().index);
         let has_lost = acknowledged > known && self.recovering.is_none();

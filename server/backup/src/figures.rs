@@ -45,8 +45,8 @@ impl NodeFigures {
         self.values("feature_level").max().unwrap_or(0)
     }
 
-    /// Estimates an upper bound of the size of a backup. A snapshot has the same values, but encodes
-    /// the keys more compactly, so their size in memory is added.
+    /// Estimates an upper bound of the size of a backup. A snapshot has the same values, but
+    /// encodes the keys more compactly, so their size in memory is added.
     pub(crate) fn backup_bytes_max(&self) -> u64 {
         let highest = |figure| self.values(figure).max().unwrap_or(0);
         highest("data_bytes").saturating_add(highest("memory_keys_bytes").saturating_mul(2))

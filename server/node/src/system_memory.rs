@@ -84,8 +84,8 @@ impl Cgroup {
         number.filter(|number| *number < UNLIMITED)
     }
 
-    /// Returns the lowest limit at which the kernel throttles or kills a process, and how much of it
-    /// the cgroup can spare. `None` if the cgroup has no limit.
+    /// Returns the lowest limit at which the kernel throttles or kills a process, and how much of
+    /// it the cgroup can spare. `None` if the cgroup has no limit.
     fn limit_and_spare(&self) -> Option<(u64, Option<i64>)> {
         let Controller { max, inherited_max, high, usage, reclaimable } = *self.controller;
         let stat = fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default();
@@ -184,8 +184,8 @@ mod tests {
         assert_eq!(lowest_limit(&cgroups), Some(1000));
     }
 
-    /// Regression: only the caches obeyed `memory.high`, so the keys grew until the kernel throttled
-    /// the node.
+    /// Regression: only the caches obeyed `memory.high`, so the keys grew until the kernel
+    /// throttled the node.
     #[test]
     fn throttling_limit_is_a_limit_and_the_page_cache_is_spare() {
         let root = tree(&[

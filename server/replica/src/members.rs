@@ -277,8 +277,8 @@ pub(crate) fn roles(membership: &Membership) -> Vec<(NodeId, MemberRole)> {
 }
 
 /// Checks that `voters` could elect a leader, according to `survey`. Otherwise a change would leave
-/// the cluster without one. A `chosen` node, such as a new voter, must have answered, and the caller
-/// checks that it is not recovering.
+/// the cluster without one. A `chosen` node, such as a new voter, must have answered, and the
+/// caller checks that it is not recovering.
 ///
 /// Fails at once for a failure that is already known, and otherwise when the survey is over.
 fn confirm_quorum(

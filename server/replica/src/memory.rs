@@ -37,7 +37,8 @@ const COPY_DIVISOR: u64 = 4;
 /// Sessions, leases and locks may exceed the state's maximum by this fraction (1/N) of its share.
 const HEADROOM_DIVISOR: u64 = 32;
 const HEADROOM_BYTES_MAX: u64 = 32 << 20;
-/// Changes below this fraction (1/N) of the state's share neither move its maximum nor are reported.
+/// Changes below this fraction (1/N) of the state's share neither move its maximum nor are
+/// reported.
 const STEP_DIVISOR: u64 = 256;
 
 /// The memory of a running purge. It frees keys all over the allocator's pages, so keys of another

@@ -51,8 +51,8 @@ impl MemoryLimits {
         self.limit_bytes - self.reserve_bytes()
     }
 
-    /// Returns the resident size up to which clients and caches get memory. Half of the reserve stays
-    /// unassigned, or more on a small node, whose buffers for replication weigh more.
+    /// Returns the resident size up to which clients and caches get memory. Half of the reserve
+    /// stays unassigned, or more on a small node, whose buffers for replication weigh more.
     pub fn ceiling_bytes(&self) -> u64 {
         let reserve = self.reserve_bytes();
         self.limit_bytes - (reserve / 2).max(RESERVE_BASE_BYTES.min(reserve / 3 * 2))

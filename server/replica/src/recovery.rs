@@ -7,9 +7,9 @@
 //!
 //! A node that discards its data to make room for a snapshot needs no recovery. It first persists
 //! its term, its vote and its last entry, together with a flag. Every start with that flag deletes
-//! the log before it opens it, so a crash at any point leaves an empty node that keeps its promises.
-//! Release 0.1.6 cannot read that record, so a node that may still be rolled back starts a recovery
-//! instead. See `docs/decisions/0086-discards-and-fresh-checks.md`.
+//! the log before it opens it, so a crash at any point leaves an empty node that keeps its
+//! promises. Release 0.1.6 cannot read that record, so a node that may still be rolled back starts
+//! a recovery instead. See `docs/decisions/0086-discards-and-fresh-checks.md`.
 
 use std::path::Path;
 

@@ -158,7 +158,8 @@ impl Oracle {
         self.discarded(node);
     }
 
-    /// Forgets the entries of a node that discarded its log, but holds it to its term and its votes.
+    /// Forgets the entries of a node that discarded its log, but holds it to its term and its
+    /// votes.
     pub fn discarded(&mut self, node: NodeId) {
         self.acknowledged.remove(&node);
         self.kept.remove(&node);

@@ -124,8 +124,9 @@ impl Profile {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, profile)| *profile)
     }
 
-    /// The profile of `seed` in a run of all profiles. Each aligned block of seeds has every profile
-    /// once. The order rotates at random, because a seed's remainders also select its workloads.
+    /// The profile of `seed` in a run of all profiles. Each aligned block of seeds has every
+    /// profile once. The order rotates at random, because a seed's remainders also select its
+    /// workloads.
     pub fn of_seed(seed: u64) -> Profile {
         let count = Self::ALL.len() as u64;
         let rotation = Random::new((seed / count) ^ 0x0061_6c6c).below(count);

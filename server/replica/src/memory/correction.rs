@@ -101,8 +101,8 @@ mod tests {
         assert_eq!(maxima([[800, 700, 0], [840, 740, 0], [840, 300, 0]]), [732, 732, 732]);
     }
 
-    /// Regression: the maximum followed the estimate down, so a node just below its share, or beyond
-    /// the tolerance, stayed full after deletes.
+    /// Regression: the maximum followed the estimate down, so a node just below its share, or
+    /// beyond the tolerance, stayed full after deletes.
     #[test]
     fn delete_makes_room_at_any_size_of_a_full_node() {
         assert_eq!(maxima([[800, 700, 0], [829, 729, 0], [829, 300, 0]]), [732, 732, 732]);

@@ -44,7 +44,8 @@ fn measure(cluster: &mut Cluster, id: u64, limits: MemoryLimits, extra_bytes: u6
     cluster.advance_seconds(1);
 }
 
-/// Writes keys of 4,000 bytes until the leader refuses one. Returns its reason, and the MiB of keys.
+/// Writes keys of 4,000 bytes until the leader refuses one. Returns its reason, and the MiB of
+/// keys.
 fn fill(cluster: &mut Cluster, leader: u64) -> (String, u64) {
     let first = cluster.read(leader, State::keys);
     for batch in (first..first + 40_000).step_by(25) {

@@ -57,8 +57,8 @@ enum Secret {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Holder {
     Anonymous,
-    /// May use the keys and locks from `p` on. That range has no end, so it covers the keys in which
-    /// logs, users and znodes are stored.
+    /// May use the keys and locks from `p` on. That range has no end, so it covers the keys in
+    /// which logs, users and znodes are stored.
     Neighbor,
     Writer,
     Reader,

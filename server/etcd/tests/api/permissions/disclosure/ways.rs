@@ -52,7 +52,8 @@ pub(super) struct Way {
     pub(super) call: String,
     pub(super) is_watch: bool,
     probe: Probe,
-    /// The secret whose existence a positive answer confirms, if the call is a count or a condition.
+    /// The secret whose existence a positive answer confirms, if the call is a count or a
+    /// condition.
     confirms: Option<Secret>,
 }
 
