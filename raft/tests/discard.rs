@@ -26,7 +26,9 @@ fn with_discarded(configure: &dyn Fn(&mut Config)) -> World {
 /// Runs the nodes `ids` for ten election timeouts.
 fn run(world: &mut World, ids: &[u64]) {
     for _ in 0..10 * world.node(1).config.election_ticks {
-        ids.iter().for_each(|id| world.tick(*id));
+        for id in ids {
+            world.tick(*id);
+        }
         world.settle_among(ids);
     }
 }
@@ -109,7 +111,8 @@ fn empty_node_elects_the_node_that_has_its_discarded_entries() {
 fn node_leads_again_after_its_discarded_tail_was_overwritten() {
     let mut world = World::new(3, 7, Config::new);
     world.elect(1);
-    [2, 3].into_iter().for_each(|id| world.cut(1, id));
+    world.cut(1, 2);
+    world.cut(1, 3);
     (0..9).for_each(|_| assert!(world.propose(1).is_some()));
     world.settle();
     world.elect_among(2, &[2, 3]);

@@ -195,7 +195,7 @@ impl Disk {
         let earlier = self.discarded.take().filter(|(earlier, _)| earlier.last == record.last);
         let log = earlier.map_or_else(|| self.volatile.clone(), |(_, log)| log);
         let (discarded, recovery_id) = (Some((record, log)), self.recovery_id);
-        *self = Disk { discarded, recovery_id, ..Disk::new(self.initial.clone()) };
+        *self = Disk { recovery_id, discarded, ..Disk::new(self.initial.clone()) };
     }
 
     pub fn write(&mut self, write: Write) {

@@ -31,6 +31,7 @@ pub(super) struct Correction {
 
 /// The memory of a node at one time.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub(super) struct Measurement {
     /// The resident size without the caches.
     pub(super) resident_bytes: u64,

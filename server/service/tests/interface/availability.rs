@@ -131,7 +131,9 @@ fn cut_off_after_a_stall(cluster: &mut Cluster, nodes: u64, minority: &[u64]) {
     crate::client::execute(cluster, [put("k", 8)]);
     (0..10).for_each(|_| cluster.step());
     for other in (1..=nodes).filter(|node| !minority.contains(node)) {
-        minority.iter().for_each(|node| cluster.break_link(*node, other));
+        for node in minority.iter() {
+            cluster.break_link(*node, other);
+        }
     }
 }
 

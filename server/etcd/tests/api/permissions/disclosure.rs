@@ -216,12 +216,13 @@ impl Target<'_> {
 
     fn write_log(&self, log: &str, action: LogAction) -> u64 {
         let write = LogRequest::Write(LogWrite::new(log.to_owned(), [action]));
-        match self.administer(Op::Log(write)) {
-            Output::Value {
-                value: OpResult::Log(LogResponse::Written { revision, .. }), ..
-            } => revision,
-            other => panic!("{other:?}"),
-        }
+        let output = self.administer(Op::Log(write));
+        let Output::Value { value: OpResult::Log(LogResponse::Written { revision, .. }), .. } =
+            output
+        else {
+            panic!("{output:?}")
+        };
+        revision
     }
 
     /// Stores the secrets of logs, and returns the epoch of a consumer.
