@@ -683,7 +683,7 @@ impl Plan {
     fn of_capacity(seed: u64) -> Plan {
         const DURATION_US: u64 = 20_000_000;
         const REQUESTS: u64 = 60;
-        let mut random = Random::new(seed ^ 0x6675_6c6c);
+        let (calm, mut random) = (Plan::new(Profile::Calm, seed), Random::new(seed ^ 0x6675_6c6c));
         Plan {
             profile: Profile::Capacity,
             capacity: Some(CapacityPlan::of_seed(seed)),
@@ -708,7 +708,9 @@ impl Plan {
             has_local_watch_workload: false,
             has_replay_workload: false,
             has_znode_workload: false,
-            ..Plan::new(Profile::Calm, seed)
+            // These small disks are nearly full for most of a run, so no checkpoint would complete.
+            disk: SimFaults { refusal_ppm: 0, ..calm.disk.clone() },
+            ..calm
         }
     }
 
@@ -923,8 +925,7 @@ impl Shape {
             sync_us: self.disk_us / 2..=self.disk_us * 4,
             stall_ppm: if stalls { 3_000 } else { 0 },
             stall_us: 1_000..=800_000,
-            // These small disks are nearly full for most of a run, so no checkpoint would complete.
-            refusal_ppm: if profile == Profile::Capacity { 0 } else { 200_000 },
+            refusal_ppm: 200_000,
             torn_ppm,
             crash_keeps_all_ppm: keeps_all,
             crash_drops_all_ppm: drops_all,
