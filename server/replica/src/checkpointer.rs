@@ -442,9 +442,10 @@ impl Checkpointer {
     }
 
     /// Records that the checkpoint has found the disk full; see the module's table.
-    pub(crate) fn lacked_space(&mut self, engine: &mut Engine<impl Disk>) {
-        // The log may not have been reset to a peer's snapshot yet.
-        let has_fallback = matches!(engine.checkpoints(), [newest, _, ..] if !newest.installed);
+    pub(crate) fn lacked_space(&mut self, engine: &mut Engine<impl Disk>, applied_index: u64) {
+        // Only a durable, applied entry after a peer's snapshot proves that the log follows it.
+        let followed = applied_index.min(engine.durable().0.index);
+        let has_fallback = matches!(engine.checkpoints(), [newest, _, ..] if !newest.installed || followed > newest.at.index);
         if self.space_failures >= 2 && has_fallback {
             tracing::warn!("no disk space for a checkpoint: deleting the older checkpoint");
             engine.drop_fallback();

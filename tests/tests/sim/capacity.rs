@@ -35,6 +35,13 @@ fn disk_that_is_full_of_tiny_records_stops_writing_runs() {
     run_cycles(7, Resource::Disk);
 }
 
+/// Regression test: a node never deleted the checkpoint before a peer's snapshot, so it had no space
+/// for the next one, and stayed full.
+#[test]
+fn full_disk_gives_up_the_checkpoint_before_a_snapshot() {
+    run_cycles(1_799_222_007, Resource::Disk);
+}
+
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that
 /// would have drained it.
 #[test]

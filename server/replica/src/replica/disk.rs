@@ -90,7 +90,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.counters.checkpoints_failed += 1;
                 self.checkpointer.failed(self.now);
                 if matches!(error, CheckpointError::NoSpace { .. }) {
-                    self.checkpointer.lacked_space(&mut self.engine);
+                    let applied_index = self.state.read().applied_index();
+                    self.checkpointer.lacked_space(&mut self.engine, applied_index);
                 }
             }
             Event::CheckpointBytes { id, result } => {
