@@ -16,7 +16,7 @@
 
 use engine::disk::Disk;
 use parking_lot::RwLock;
-use raft::{Link, Micros, NodeId};
+use raft::{Micros, NodeId};
 use state::{MemoryUsage, State};
 
 use self::correction::{Correction, Measurement};
@@ -60,7 +60,7 @@ pub(crate) struct MemoryBudget {
     /// The estimated size at which the state fills its share of this node's memory.
     bytes_max: u64,
     members: MemberMemory,
-    /// The maximum of each linked member.
+    /// The maximum of each other voter.
     peer_maxima: Vec<(u64, NodeId)>,
     /// The lowest of `peer_maxima` whose member is full.
     full_peer: Option<(u64, NodeId)>,
@@ -117,7 +117,7 @@ impl MemoryBudget {
         self.sample = Some(sample);
     }
 
-    pub(crate) fn handle_report(&mut self, from: (NodeId, Link), report: MemoryReport) {
+    pub(crate) fn handle_report(&mut self, from: NodeId, report: MemoryReport) {
         self.members.record(from, report, self.state.total());
     }
 
@@ -214,7 +214,7 @@ impl MemoryBudget {
         self.is_full
     }
 
-    /// Whether this node, or a member that it has a link to, has no memory for new data.
+    /// Whether this node or another voter has no memory for new data.
     pub(crate) fn is_any_member_full(&self) -> bool {
         self.is_full || self.full_peer.is_some()
     }

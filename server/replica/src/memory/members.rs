@@ -2,7 +2,8 @@
 //!
 //! Every member stores every key, but the same keys take different amounts of memory: a restart
 //! builds a dense index, and fragmentation differs. So the voter with the least memory decides
-//! when the cluster is full. A report holds until the next one, and only for its link.
+//! when the cluster is full. A report holds until the next one, even while its sender is down: a
+//! voter could not return to a state that has outgrown its memory.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::peer_message::{MemoryReport, PeerMessage};
 pub(super) struct MemberMemory {
     sent: BTreeMap<NodeId, (Link, MemoryReport)>,
     /// The size to which this node's state may grow before it fills a peer's memory.
-    maxima: BTreeMap<NodeId, (Link, u64)>,
+    maxima: BTreeMap<NodeId, u64>,
 }
 
 impl MemberMemory {
@@ -50,25 +51,23 @@ impl MemberMemory {
     }
 
     /// Records a peer's report, while this node's state has `own_bytes`.
-    pub(super) fn record(
-        &mut self,
-        (peer, link): (NodeId, Link),
-        report: MemoryReport,
-        own_bytes: u64,
-    ) {
+    pub(super) fn record(&mut self, peer: NodeId, report: MemoryReport, own_bytes: u64) {
         // A peer that lags, or that loads a snapshot, measures memory that it is about to reuse.
         let missing_bytes = own_bytes.saturating_sub(report.used_bytes);
-        self.maxima.insert(peer, (link, report.bytes_max.saturating_add(missing_bytes)));
+        self.maxima.insert(peer, report.bytes_max.saturating_add(missing_bytes));
     }
 
-    /// Returns the maximum of each linked voter that has reported one. The cluster does not depend
-    /// on a learner, so a small one must not stop its writes.
+    /// Returns the maximum of each voter that has reported one. The cluster does not depend on a
+    /// learner, so a small one must not stop its writes.
     pub(super) fn maxima(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
     ) -> Vec<(u64, NodeId)> {
-        self.maxima.retain(|peer, (link, _)| cx.peers.link(*peer) == Some(*link));
-        let voters = cx.raft.peers().filter(|peer| cx.raft.membership().is_voter(peer.id));
-        voters.filter_map(|peer| Some((self.maxima.get(&peer.id)?.1, peer.id))).collect()
+        // A member that was rolled back to 0.1.6 would never replace its report.
+        self.maxima.retain(|peer, _| {
+            cx.peers.link_supporting(*peer, RELEASE_0_2_LEVEL) == cx.peers.link(*peer)
+        });
+        let voters = self.maxima.iter().filter(|(peer, _)| cx.raft.membership().is_voter(**peer));
+        voters.map(|(peer, bytes)| (*bytes, *peer)).collect()
     }
 }

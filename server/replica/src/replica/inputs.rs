@@ -298,7 +298,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.clock.handle_report(&context!(self), (from, link), report);
             }
             PeerMessage::LinkProbe(probe) => handle_probe(&mut context!(self), from, probe),
-            PeerMessage::Memory(report) => self.memory.handle_report((from, link), report),
+            PeerMessage::Memory(report) => self.memory.handle_report(from, report),
             PeerMessage::Relay { id, relay } => self.schedule_forwarded(requester(id), relay),
             PeerMessage::Relayed { id, relayed } if Forwarder::is_stop(id, &relayed) => {
                 self.forwarder.handle_stop(&mut context!(self), from, link);

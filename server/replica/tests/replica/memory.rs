@@ -74,8 +74,9 @@ fn leader_refuses_keys_when_its_resident_size_fills_its_current_limit() {
 }
 
 /// Regression: only the leader's limit refused writes, so a follower with less memory was killed.
+/// Later, stopping that follower lifted its limit, so it was killed whenever it caught up.
 #[test]
-fn leader_refuses_keys_while_a_linked_follower_is_full() {
+fn leader_refuses_keys_until_a_full_follower_has_more_memory() {
     let (mut cluster, leader) = Cluster::led();
     let follower = leader % 3 + 1;
     measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 150 << 20);
@@ -83,21 +84,11 @@ fn leader_refuses_keys_while_a_linked_follower_is_full() {
     assert!(reason.contains(&format!("on node {follower}")) && mib == 10, "{mib} MiB: {reason}");
     cluster.close_links(follower);
     cluster.advance_seconds(1);
-    assert!(put(&mut cluster, leader, 0));
-}
-
-#[test]
-fn full_follower_reports_again_on_a_new_link() {
-    let (mut cluster, leader) = Cluster::led();
-    let follower = leader % 3 + 1;
-    measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 150 << 20);
-    fill(&mut cluster, leader);
-    measure(&mut cluster, follower, MemoryLimits::new(256 << 20), 170 << 20);
-    cluster.advance_seconds(3);
-    cluster.close_links(follower);
+    assert!(!put(&mut cluster, leader, 0));
+    measure(&mut cluster, follower, MemoryLimits::new(512 << 20), 150 << 20);
     cluster.reconnect(follower);
     cluster.advance_seconds(1);
-    assert!(!put(&mut cluster, leader, 0));
+    assert!(put(&mut cluster, leader, 0));
 }
 
 #[test]
