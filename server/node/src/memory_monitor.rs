@@ -33,6 +33,8 @@ pub(crate) async fn run(
     phase: Arc<RwLock<Phase>>,
 ) {
     let (mut system, mut pools) = (SystemMemory::read(), Pools::new(budget));
+    let mut alarm = Alarm::default();
+    tracing::info!(limit_bytes = limits.limit_bytes, "memory limit in effect");
     loop {
         let next_reading = Instant::now() + SYSTEM_INTERVAL;
         let earlier = std::mem::replace(&mut limits, settings.limits(&system));
@@ -46,6 +48,13 @@ pub(crate) async fn run(
                 spawn_blocking(release_free_pages).await.ok();
                 resident = resident_bytes();
             }
+            if alarm.rises(limits, resident) {
+                tracing::warn!(
+                    resident_bytes = resident,
+                    limit_bytes = limits.limit_bytes,
+                    "this node has used up its memory limit, and may be killed; raise the limit"
+                );
+            }
             let sample = pools.divide(limits, resident, affordable_bytes);
             if let Phase::Serving(service) = &*phase.read() {
                 service.report_memory(sample);
@@ -56,6 +65,23 @@ pub(crate) async fn run(
         // A failed reading, as without a free file descriptor, must not lift the limit.
         system =
             Some(SystemMemory::read()).filter(|it| it.machine_bytes.is_some()).unwrap_or(system);
+    }
+}
+
+/// Detects a node that cannot stay within its limit, such as one that loads too large a state. The
+/// kernel kills it without a line in its log.
+#[derive(Default)]
+struct Alarm {
+    is_raised: bool,
+}
+
+impl Alarm {
+    /// Returns true once each time that the process grows from its ceiling halfway to its limit.
+    fn rises(&mut self, limits: MemoryLimits, resident_bytes: u64) -> bool {
+        let (was_raised, ceiling) = (self.is_raised, limits.ceiling_bytes());
+        let threshold = if was_raised { ceiling } else { ceiling.midpoint(limits.limit_bytes) };
+        self.is_raised = resident_bytes > threshold;
+        self.is_raised && !was_raised
     }
 }
 
@@ -165,6 +191,14 @@ mod tests {
             budget.pool_bytes_max(Pool::Watches) / MIB
         };
         assert_eq!([pool(910), pool(968), pool(998)], [90, 80, 70]);
+    }
+
+    /// Regression: a node that started under too low a limit was killed without a message.
+    #[test]
+    fn alarm_rises_once_for_each_approach_to_the_limit() {
+        let mut alarm = Alarm::default();
+        let rises = [970, 980, 940, 990, 920, 990].map(|mib| alarm.rises(LIMITS, mib * MIB));
+        assert_eq!(rises, [false, true, false, false, false, true]);
     }
 
     #[test]
