@@ -167,3 +167,12 @@ fn small_node_uses_no_transparent_huge_pages() {
     let status = format!("/proc/{}/status", node.cluster.pid(1).unwrap());
     assert_contains(&std::fs::read_to_string(status).unwrap(), &["THP_enabled:\t0"]);
 }
+
+/// Regression: on a small volume, an empty node had a full disk, and no setting could shrink its
+/// log files any more.
+#[test]
+fn default_log_files_fit_a_small_volume() {
+    let Some(disk) = kit::small_disk::SmallDisk::mount(200 << 20) else { return };
+    let printed = run(holdfast(&["config", "print", "--data"]).arg(disk.path().join("new/data")));
+    assert_contains(printed.expect(0, &[]).text(), &["slot_bytes = \"8MiB\""]);
+}

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use engine::disk::offline::OfflineDisk;
+use engine::disk::open::capacity;
 use replica::{HistoryLimits, MemoryLimits};
 use support::address::{is_local, is_name, wildcard_of};
 
@@ -236,12 +237,13 @@ impl Draft {
         // Space is freed one log file at a time, so the default interval covers at least one.
         config.checkpoint_interval_bytes =
             config.checkpoint_interval_bytes.max(slot_bytes.unwrap_or(0));
+        // Space is freed one log file at a time, after a checkpoint, so the disk and the quota must
+        // cover several log files and several checkpoint intervals.
+        let quota = (config.space_bytes_max > 0).then_some(config.space_bytes_max);
+        for bytes in quota.into_iter().chain(file_system_bytes(&config.data)) {
+            config.slot_bytes = config.slot_bytes.min((bytes / 32 / MIB * MIB).max(8 * MIB));
+        }
         if config.space_bytes_max > 0 {
-            // Limit the default log file size to 1/32 of the quota, but not below 8 MiB. Space is
-            // freed one log file at a time, after a checkpoint, so the quota must cover several log
-            // files and several checkpoint intervals.
-            let part = config.space_bytes_max / 32 / MIB * MIB;
-            config.slot_bytes = config.slot_bytes.min(part.max(8 * MIB));
             let interval = (config.space_bytes_max / 8).max(slot_bytes.unwrap_or(8 * MIB));
             config.checkpoint_interval_bytes = config.checkpoint_interval_bytes.min(interval);
         }
@@ -317,6 +319,14 @@ fn default_value_bytes_max(config: &NodeConfig) -> usize {
     let fitting = (config.slot_bytes / 4).saturating_sub(FRAME_SLACK_BYTES);
     let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
     etcd.max(zookeeper).unwrap_or(0).min(fitting).max(config.value_bytes_max)
+}
+
+/// The size of the file system that holds the log files in `data`, or will hold them. `None` if it
+/// is unknown.
+fn file_system_bytes(data: &Path) -> Option<u64> {
+    let data = std::path::absolute(data).ok()?;
+    let existing = data.ancestors().find(|dir| dir.is_dir())?;
+    Some(capacity(existing).ok()?.total_bytes).filter(|bytes| *bytes > 0)
 }
 
 /// The log file size of an existing data directory. `None` if the directory does not exist or is

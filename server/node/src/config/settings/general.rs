@@ -237,7 +237,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         help: "Size of each log file, a multiple of 1MiB. It cannot be changed after the data \
                directory is created [default: the size in the existing data directory; for a new \
-               one 64MiB, or less if --checkpoint-interval-bytes or --space-max is small]",
+               one 64MiB, or less if the disk, --space-max or --checkpoint-interval-bytes is \
+               small]",
         set: |draft, text| {
             size(text, 1 << 20..=1 << 30).map(|bytes| draft.slot_bytes = Some(bytes))
         },
