@@ -6,10 +6,11 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::ops::ControlFlow;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use ctl::connect::block_on;
 use ctl::outcome::{Exit, Failure};
-use ctl::signals::{Signals, exit_of};
+use ctl::signals::{EXIT_SIGNALS, Signals, catch_on_thread, exit_of};
 use objects::{Encryptor, Keys, Store, Upload};
 use tempfile::{Builder, NamedTempFile};
 
@@ -35,7 +36,7 @@ enum Destination {
     /// true, the rename may overwrite an existing file.
     File { temporary: NamedTempFile, path: PathBuf, replaces: bool },
     /// An object in a bucket.
-    Object(Box<Upload>),
+    Object { upload: Box<Upload>, store: Store, replaces: bool },
 }
 
 impl Target {
@@ -58,7 +59,8 @@ impl Target {
                     require_absent(&store, name)?;
                 }
                 let upload = Box::new(store.upload(name).map_err(store_failure)?);
-                Target::new(Destination::Object(upload), location.to_string(), keys.as_ref())
+                let to = Destination::Object { upload, store, replaces: force };
+                Target::new(to, location.to_string(), keys.as_ref())
             }
             Place::Archive(location) => Err(match location.as_path().filter(|it| it.is_dir()) {
                 Some(_) => cannot_write(&location.to_string(), &io::Error::other("Is a directory")),
@@ -110,7 +112,7 @@ impl Target {
 
     /// Prepares for a backup of up to `bytes`, and fails if an object cannot have that size.
     pub(crate) fn reserve(&mut self, bytes: u64) -> Result<(), Failure> {
-        let Destination::Object(upload) = self.to.get_mut() else { return Ok(()) };
+        let Destination::Object { upload, .. } = self.to.get_mut() else { return Ok(()) };
         upload.reserve(bytes).map_err(store_failure)
     }
 
@@ -134,6 +136,15 @@ impl Target {
         mut self,
         write: impl AsyncFnOnce(&mut Target) -> Result<T, Failure>,
     ) -> Result<ControlFlow<Exit, T>, Failure> {
+        // An upload blocks this thread, for as long as the store is slow or fails.
+        let caught = Arc::new(OnceLock::new());
+        if let Destination::Object { store, .. } = self.to.get_mut() {
+            let (store, caught) = (store.clone(), Arc::clone(&caught));
+            catch_on_thread(&EXIT_SIGNALS, move |signal| {
+                caught.get_or_init(|| signal.as_raw());
+                store.cancel();
+            })?;
+        }
         let written = block_on(async {
             // A stream needs no cleanup, and a blocked write would delay a caught signal.
             let mut signals = self.is_file().then(Signals::catch).transpose()?;
@@ -142,11 +153,16 @@ impl Target {
                 written = write(&mut self) => written.map(ControlFlow::Continue),
                 Some(signal) = signal => Ok(ControlFlow::Break(exit_of(signal.as_raw()))),
             }
-        })?;
-        if written.is_continue() {
-            self.commit()?;
-        }
-        Ok(written)
+        });
+        let committed = written.and_then(|written| {
+            if written.is_continue() {
+                self.commit()?;
+            }
+            Ok(written)
+        });
+        committed.or_else(|failure| {
+            caught.get().map(|signal| ControlFlow::Break(exit_of(*signal))).ok_or(failure)
+        })
     }
 
     /// Syncs the backup and, for a file or an object, makes it visible.
@@ -159,7 +175,8 @@ impl Target {
                 synced => synced,
             },
             Destination::File { temporary, path, replaces } => rename(temporary, &path, replaces),
-            Destination::Object(upload) => Ok(upload.commit()?),
+            Destination::Object { upload, replaces: true, .. } => Ok(upload.commit()?),
+            Destination::Object { upload, replaces: false, .. } => Ok(upload.commit_new()?),
         });
         committed.map_err(|error| cannot_write(&name, &error))
     }
@@ -180,7 +197,7 @@ impl Write for Destination {
         match self {
             Destination::Stream(stream) => stream.write(bytes),
             Destination::File { temporary, .. } => temporary.as_file_mut().write(bytes),
-            Destination::Object(upload) => upload.write(bytes),
+            Destination::Object { upload, .. } => upload.write(bytes),
         }
     }
 
@@ -228,6 +245,7 @@ pub(crate) fn directory(path: &Path) -> &Path {
 /// Converts an error from writing a backup to the destination `name`.
 pub(crate) fn cannot_write(name: &str, error: &io::Error) -> Failure {
     match objects::Error::find(error) {
+        Some(objects::Error::Conflict { .. }) => already_exists(name),
         Some(cause) => store_failure(cause.clone()),
         None => Failure::failed(format!("cannot write the backup to {name}: {error}")),
     }

@@ -42,6 +42,9 @@ pub(crate) trait Backend: Send + Sync {
 
     /// Deletes an object, if it exists.
     fn delete(&self, name: &str) -> Result<(), Error>;
+
+    /// Makes all current and later requests that could take long fail with [`Error::Cancelled`].
+    fn cancel(&self) {}
 }
 
 /// An object that is being written and is not yet visible. Dropping it discards the data.
@@ -51,6 +54,7 @@ pub(crate) trait Pending: Write + Send {
         Ok(())
     }
 
-    /// Makes the object visible and durable, replacing any object of the same name.
-    fn commit(self: Box<Self>) -> Result<(), Error>;
+    /// Makes the object visible and durable. If an object of the same name exists, replaces it or
+    /// fails with [`Error::Conflict`].
+    fn commit(self: Box<Self>, replaces: bool) -> Result<(), Error>;
 }

@@ -16,6 +16,7 @@ use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
 use object_store::{ListResult, ObjectStoreExt, PutMode, PutPayload};
 use tokio::runtime::{self, Runtime};
+use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time;
 
@@ -59,6 +60,7 @@ struct Connection {
     runtime: Option<Runtime>,
     /// Cleared once the store has answered that it does not implement conditional writes.
     has_conditional_put: AtomicBool,
+    is_cancelled: watch::Sender<bool>,
 }
 
 impl Cloud {
@@ -79,6 +81,7 @@ impl Cloud {
             has_responded: AtomicBool::new(false),
             runtime: Some(runtime.map_err(|error| Error::from_io(&bucket.to_string(), error))?),
             has_conditional_put: AtomicBool::new(true),
+            is_cancelled: watch::Sender::new(false),
         })))
     }
 
@@ -145,19 +148,34 @@ impl Cloud {
         }
     }
 
-    /// Like [`Cloud::send`], but blocks, and has the ordinary retries.
+    /// Like [`Cloud::send`], but blocks.
     fn request<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         name: &str,
         bytes: usize,
         attempt: impl Fn(Arc<dyn Client>, Path) -> F,
     ) -> Result<T, Error> {
-        self.run(self.send(name, bytes, self.retries(), attempt))
+        self.run(self.send(name, bytes, attempt))
+    }
+
+    /// Like [`Cloud::repeat`], but has the ordinary retries, and ends if the store is cancelled.
+    async fn send<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        name: &str,
+        bytes: usize,
+        attempt: impl Fn(Arc<dyn Client>, Path) -> F,
+    ) -> Result<T, Error> {
+        let mut is_cancelled = self.0.is_cancelled.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_cancelled.wait_for(|it| *it) => Err(Error::Cancelled { url: self.url(name) }),
+            result = self.repeat(name, bytes, self.retries(), attempt) => result,
+        }
     }
 
     /// Sends a request about the object `name` with a body of `bytes` bytes, until it succeeds or
     /// `retries` gives up. The request must be safe to repeat.
-    async fn send<T, F: Future<Output = object_store::Result<T>>>(
+    async fn repeat<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         name: &str,
         bytes: usize,
@@ -303,6 +321,10 @@ impl Backend for Cloud {
             Err(Error::NotFound { .. }) => Ok(()),
             deleted => deleted,
         }
+    }
+
+    fn cancel(&self) {
+        self.0.is_cancelled.send_replace(true);
     }
 }
 

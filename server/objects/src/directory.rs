@@ -170,14 +170,25 @@ impl Write for PendingFile {
 }
 
 impl Pending for PendingFile {
-    fn commit(self: Box<Self>) -> Result<(), Error> {
+    fn commit(self: Box<Self>, replaces: bool) -> Result<(), Error> {
         let PendingFile { temporary, path } = *self;
         let commit = || {
             temporary.as_file().sync_all()?;
-            temporary.persist(&path)?;
+            if replaces {
+                temporary.persist(&path)?
+            } else {
+                temporary.persist_noclobber(&path)?
+            };
             sync_parent(&path)
         };
-        commit().map_err(|error| Error::from_io(&path.display().to_string(), error))
+        let url = path.display().to_string();
+        commit().map_err(|error: io::Error| {
+            if error.kind() == io::ErrorKind::AlreadyExists {
+                Error::Conflict { url }
+            } else {
+                Error::from_io(&url, error)
+            }
+        })
     }
 }
 

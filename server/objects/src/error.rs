@@ -24,6 +24,8 @@ pub enum Error {
     NotFound { url: String },
     #[error("{url}: the object already exists with different contents")]
     Conflict { url: String },
+    #[error("{url}: the request was cancelled")]
+    Cancelled { url: String },
     #[error("{url}: the store did not respond within {} s", timeout.as_secs_f64())]
     Timeout { url: String, timeout: Duration },
     #[error("{url}: the store is unavailable: {detail}")]
@@ -108,6 +110,7 @@ impl Error {
             Error::Envelope { source, .. } => source.hint(),
             Error::NotFound { .. }
             | Error::Conflict { .. }
+            | Error::Cancelled { .. }
             | Error::Interrupted { .. }
             | Error::Rejected { .. }
             | Error::Io { .. } => None,

@@ -206,8 +206,12 @@ impl Write for PendingObject {
 }
 
 impl Pending for PendingObject {
-    fn commit(self: Box<Self>) -> Result<(), Error> {
+    fn commit(self: Box<Self>, replaces: bool) -> Result<(), Error> {
         let PendingObject { memory, name, bytes } = *self;
-        memory.change(&name, |contents| contents.insert(&name, bytes))
+        if replaces {
+            return memory.change(&name, |contents| contents.insert(&name, bytes));
+        }
+        let is_new = memory.create(&name, bytes)?;
+        if is_new { Ok(()) } else { Err(Error::Conflict { url: memory.url(&name) }) }
     }
 }

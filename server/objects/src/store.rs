@@ -80,6 +80,12 @@ impl Store {
         self.keys.as_ref()
     }
 
+    /// Makes the current and later requests to a bucket fail with [`Error::Cancelled`], in all clones
+    /// of this store. An upload that is dropped still deletes its parts.
+    pub fn cancel(&self) {
+        self.backend.cancel();
+    }
+
     /// Returns the URL or the path of `name`, for messages. The root has the empty name.
     pub fn url(&self, name: &str) -> String {
         self.backend.url(name)
@@ -220,7 +226,17 @@ impl Upload {
 
     /// Makes the object visible and durable. Replaces any object of the same name.
     pub fn commit(self) -> Result<(), Error> {
-        self.to.finish().map_err(|error| Error::from_io(&self.url, error))?.commit()
+        self.finish(true)
+    }
+
+    /// Like [`Upload::commit`], but fails with [`Error::Conflict`] if the object exists. An upload
+    /// in parts checks that just before it completes, because the completion has no condition.
+    pub fn commit_new(self) -> Result<(), Error> {
+        self.finish(false)
+    }
+
+    fn finish(self, replaces: bool) -> Result<(), Error> {
+        self.to.finish().map_err(|error| Error::from_io(&self.url, error))?.commit(replaces)
     }
 }
 

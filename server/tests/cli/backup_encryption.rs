@@ -1,13 +1,18 @@
 //! Tests of encrypted backups, of `holdfast backup keygen` and of backup URLs.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 
 use kit::cluster::Port;
+use kit::wait;
+use rustix::process::Signal;
 
 use crate::support::archive::Archive;
 use crate::support::http::post;
-use crate::support::{Dir, Node, Run, assert_contains, holdfast, run, run_with_input};
+use crate::support::{
+    Dir, Node, Process, Run, assert_contains, holdfast, run, run_with_input, words,
+};
 
 fn backup(arguments: &[&str]) -> Run {
     run(holdfast(&["backup"]).args(arguments))
@@ -71,6 +76,20 @@ fn unusable_url_is_rejected_before_any_request() {
     backup(&["save", "ftp://host/a.hfb"]).expect(2, &["unsupported URL scheme `ftp`"]);
     backup(&["save", "s3:/bucket/a.hfb"]).expect(2, &["starts with `s3://`"]);
     backup(&["verify", "file://backups/a.hfb"]).expect(2, &["absolute path"]);
+}
+
+/// Regression: the command ignored signals while it waited for the store.
+#[test]
+fn signal_ends_an_upload_that_the_store_does_not_answer() {
+    let (node, store) = (Node::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut save = node.client(&words("backup save s3://bucket/a.hfb --force --store-allow-http"));
+    save.arg(format!("--store-endpoint=http://{}", store.local_addr().unwrap()));
+    save.arg("--store-timeout=1h")
+        .envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")]);
+    let save = Process::piped(&mut save);
+    store.set_nonblocking(true).unwrap();
+    let _request = wait::until_some("the upload begins", || store.accept().ok());
+    save.stop(Signal::TERM).expect(143, &[]);
 }
 
 /// Regression: every kind of copy of an encrypted cluster was plaintext, without a word.

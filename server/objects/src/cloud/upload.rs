@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::{mem, panic};
 
 use object_store::multipart::PartId;
-use object_store::{MultipartId, PutMode, PutPayload, PutPayloadMut};
+use object_store::{MultipartId, ObjectStoreExt, PutMode, PutPayload, PutPayloadMut};
 use tokio::task::JoinHandle;
 
 use super::Cloud;
@@ -82,6 +82,18 @@ impl Uploader {
         Error::TooLarge { url: self.cloud.url(&self.name), bytes_max: self.sizes.total_bytes() }
     }
 
+    fn conflict(&self) -> Error {
+        Error::Conflict { url: self.cloud.url(&self.name) }
+    }
+
+    fn require_absent(&self) -> Result<(), Error> {
+        match self.cloud.request(&self.name, 0, |it, path| async move { it.head(&path).await }) {
+            Ok(_) => Err(self.conflict()),
+            Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     fn send_part(&mut self) -> Result<(), Error> {
         let part = mem::replace(&mut self.part, empty_part()).freeze();
         match &mut self.multipart {
@@ -132,13 +144,21 @@ impl Pending for Uploader {
         if bytes > self.sizes.total_bytes() { Err(self.too_large()) } else { Ok(()) }
     }
 
-    fn commit(mut self: Box<Self>) -> Result<(), Error> {
+    fn commit(mut self: Box<Self>, replaces: bool) -> Result<(), Error> {
         if self.multipart.is_none() {
-            return self.cloud.put(&self.name, &self.part.freeze(), &PutMode::Overwrite).map(drop);
+            let mode = if replaces { PutMode::Overwrite } else { PutMode::Create };
+            let payload = mem::replace(&mut self.part, empty_part()).freeze();
+            // If a response was lost, the repeated request finds this upload's own object.
+            let is_stored =
+                self.cloud.put(&self.name, &payload, &mode)? || self.is_stored().unwrap_or(false);
+            return if is_stored { Ok(()) } else { Err(self.conflict()) };
         }
         self.send_part()?;
         let mut multipart = self.multipart.take().expect("a part has been sent");
         multipart.await_part()?;
+        if !replaces {
+            self.require_absent()?;
+        }
         if let Err(error) = multipart.complete() {
             // If a response was lost, the upload is complete, and the store no longer knows it.
             if !(error.is_transient() && self.is_stored().unwrap_or(false)) {
@@ -173,7 +193,7 @@ impl Multipart {
         let bytes = part.content_length();
         self.sending = Some(self.cloud.runtime().spawn(async move {
             let (id, part) = (&id, &part);
-            let sent = cloud.send(&name, bytes, cloud.retries(), |client, path| async move {
+            let sent = cloud.send(&name, bytes, |client, path| async move {
                 client.put_part(&path, id, index, part.clone()).await
             });
             sent.await
@@ -207,7 +227,7 @@ impl Drop for Multipart {
         if !self.is_complete {
             let Multipart { cloud, name, id, .. } = &*self;
             let retries = Retries::brief(cloud.0.options.timeout);
-            let abort = cloud.send(name, 0, retries, |client, path| async move {
+            let abort = cloud.repeat(name, 0, retries, |client, path| async move {
                 client.abort_multipart(&path, id).await
             });
             // If the abort fails, the parts stay invisible until a lifecycle rule deletes them.

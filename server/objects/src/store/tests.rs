@@ -42,6 +42,7 @@ fn check_contract(store: &Store) {
     assert!(names(store, "c").is_empty());
     upload.commit().unwrap();
     assert_eq!(names(store, "c"), ["c/big"]);
+    assert!(matches!(store.upload("c/big").unwrap().commit_new(), Err(Error::Conflict { .. })));
     assert_eq!(read(store.get("c/big")).unwrap(), vec![1; 200_000]);
 
     store.delete("c/big").unwrap();

@@ -194,3 +194,51 @@ fn archived_object_is_reported_with_its_tier() {
         assert!(!error.is_transient() && !error.is_damage());
     }
 }
+
+/// Regression: a backup replaced an object that another writer had created during its upload.
+#[test]
+fn new_upload_does_not_replace_an_object_that_has_appeared() {
+    for (bytes, exists, methods) in [
+        (2, false, "put"),
+        (2, true, "put get"),
+        (PART_BYTES_MIN + 1, false, "post put put head post"),
+        (PART_BYTES_MIN + 1, true, "post put put head delete"),
+    ] {
+        let server = Server::start(move |request| {
+            Some(match exists {
+                true if request.contains("if-none-match") => error(412, "PreconditionFailed"),
+                false if request.starts_with("head") => response(404, ""),
+                true | false => accept(request),
+            })
+        });
+        let mut upload = server.store(URLS[0]).upload("name").unwrap();
+        upload.write_all(&vec![0; bytes]).unwrap();
+        let result = upload.commit_new();
+        assert!(
+            if exists { matches!(result, Err(Error::Conflict { .. })) } else { result.is_ok() },
+            "{result:?}"
+        );
+        assert_eq!(server.methods(), methods);
+    }
+}
+
+#[test]
+fn cancelled_upload_stops_waiting_and_deletes_its_parts() {
+    let (hangs, hanging) = std::sync::mpsc::channel();
+    let server = Server::start(move |request| {
+        if request.contains("partnumber=2") {
+            hangs.send(()).ok().and(None)
+        } else {
+            Some(accept(request))
+        }
+    });
+    let store = server.store(URLS[0]);
+    let result = thread::scope(|scope| {
+        let upload = scope.spawn(|| upload_two_parts(&store));
+        hanging.recv().unwrap();
+        store.cancel();
+        upload.join().unwrap()
+    });
+    assert!(matches!(result, Err(Error::Cancelled { .. })), "{result:?}");
+    assert_eq!(server.methods(), "post put put delete");
+}
