@@ -72,8 +72,8 @@ impl Condition {
         let (name, cause, remedy) = match self {
             Condition::GrowthRefused => (
                 "growth_refused",
-                "the cluster refuses writes that add data, because a member lacks the memory for \
-                 them, or its leader or a majority of its nodes cannot store them",
+                "the cluster refuses writes that add data, because nodes lack the disk space or \
+                 the memory for them",
                 "relieve the nodes that the other warnings name; reads, deletes, locks and \
                  overwrites that are no larger still work",
             ),

@@ -26,7 +26,10 @@ pub(super) fn table(nodes: &[Node]) -> String {
     if let Some(history) = history(nodes) {
         text.extend(["\n", &history]);
     }
-    let fullest = nodes.iter().rev().max_by_key(|node| node.figures.get("memory_bytes"));
+    let fullest = nodes
+        .iter()
+        .rev()
+        .max_by_key(|node| ["out_of_memory", "memory_bytes"].map(|name| node.figures.get(name)));
     if let Some(memory) = fullest.and_then(memory) {
         text.extend(["\n", &memory]);
     }
@@ -93,7 +96,7 @@ fn compaction_advice(nodes: &[Node]) -> Option<String> {
     let revision = answered.map(|node| node.figures.get("feed_missing_below")).min()??;
     Some(format!(
         "no node that has answered has the whole history; if the nodes cannot supply it to each \
-         other, `holdfast compact {revision}` gives up the damaged part and all before it"
+         other, `holdfast compact {revision}` gives up the missing part and all before it"
     ))
 }
 
@@ -303,6 +306,8 @@ node 3: c:1 refused
         let line = "\nmemory: 40 MiB resident on node 2; data and caches use 2 MiB of 64 MiB \
             (cache 2 MiB, keys 1 KiB)\n";
         assert!(table(&nodes).contains(line), "{}", table(&nodes));
+        nodes[0].figures.insert("out_of_memory".to_owned(), 1);
+        assert!(table(&nodes).contains("memory: 30 MiB resident on node 1"), "{}", table(&nodes));
     }
 
     #[test]

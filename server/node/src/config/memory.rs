@@ -77,11 +77,11 @@ pub(super) fn parse_memory_max(text: &str) -> Result<MemoryMax, String> {
     let max = if let Some(percent) = text.strip_suffix('%') {
         percent.parse().ok().filter(|percent| (1..=100).contains(percent)).map(MemoryMax::Percent)
     } else {
-        let bytes =
-            parse_bytes(text).map_err(|it| format!("{it}; or a percentage from 1% to 100%"))?;
+        let bytes = parse_bytes(text)
+            .map_err(|it| format!("{it}; or a whole percentage from 1% to 100%"))?;
         (bytes >= MEMORY_BYTES_MIN).then_some(MemoryMax::Bytes(bytes))
     };
-    max.ok_or_else(|| "a size of at least 256MiB, or a percentage from 1% to 100%".to_owned())
+    max.ok_or_else(|| "a size of at least 256MiB, or a whole percentage from 1% to 100%".to_owned())
 }
 
 /// Scales a limit. An unknown limit stays unknown.
