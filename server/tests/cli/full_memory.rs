@@ -12,23 +12,28 @@ fn status_says_why_writes_are_refused_and_locks_still_work() {
     assert!(!node.text(&["status"]).contains("warning"));
     // Keys that share no prefix, with a TTL, take the most memory for each byte written.
     let mut batches = 0;
-    wait::until("the memory is full", || {
+    let refusal = "warning: the cluster refuses writes that add data";
+    // The node may accept more keys once it has returned temporary memory.
+    wait::until("every report says that the memory is full", || {
         batches += 1;
         let prefix = format!("{batches}/{}/", "k".repeat(3_900));
         let mut append = node.client(&["append", &prefix, "--lines", "--ttl", "1h"]);
-        run_with_input(&mut append, &b"x\n".repeat(5_000)).stderr.contains("resource_exhausted")
+        let appended = run_with_input(&mut append, &b"x\n".repeat(5_000));
+        if !appended.stderr.contains("resource_exhausted") {
+            return false;
+        }
+        let status = node.text(&["status"]);
+        let json = node.run(&words("status -o json")).json();
+        let ready = node.run(&words("status --ready --timeout 500ms"));
+        status.contains(refusal)
+            && status.contains("on node 1, the memory for keys")
+            && [Condition::GrowthRefused, Condition::OutOfMemory]
+                .iter()
+                .all(|it| node.cluster.shows(1, *it))
+            && json[0]["out_of_memory"] == 1
+            && json[0]["writes_refused"] == 1
+            && ready.code == Some(5)
+            && ready.stderr.contains("a member is out of memory")
     });
-    let refusal = "warning: the cluster refuses writes that add data";
-    let status = node.text(&["status"]);
-    assert!(
-        status.contains(refusal) && status.contains("on node 1, the memory for keys"),
-        "{status}"
-    );
-    for condition in [Condition::GrowthRefused, Condition::OutOfMemory] {
-        assert!(node.cluster.shows(1, condition), "{condition:?}");
-    }
-    let json = node.run(&words("status -o json")).json();
-    assert!(json[0]["out_of_memory"] == 1 && json[0]["writes_refused"] == 1, "{json}");
-    node.run(&words("status --ready --timeout 500ms")).expect(5, &["a member is out of memory"]);
     node.run(&words("lock job -- true")).expect(0, &[]);
 }

@@ -131,7 +131,7 @@ fn cut_off_after_a_stall(cluster: &mut Cluster, nodes: u64, minority: &[u64]) {
     crate::client::execute(cluster, [put("k", 8)]);
     (0..10).for_each(|_| cluster.step());
     for other in (1..=nodes).filter(|node| !minority.contains(node)) {
-        for node in minority.iter() {
+        for node in minority {
             cluster.break_link(*node, other);
         }
     }
