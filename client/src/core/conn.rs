@@ -387,8 +387,12 @@ impl Conn {
         // Exclude watch streams from the count, because `accepts_stream` limits them separately.
         let sent = self.sent.len() - self.streams;
         // A keep-alive leaves room for one more request, so that a ping can always be sent.
-        let (requests, bytes) =
-            if class == Class::KeepAlive { (1, 0) } else { (RESERVED_REQUESTS, RESERVED_BYTES) };
+        let (requests, bytes) = if class == Class::KeepAlive {
+            (1, 0)
+        } else {
+            // Waiting requests may take half of the limit, and a release must still fit.
+            (RESERVED_REQUESTS.min(requests_max / 4), RESERVED_BYTES)
+        };
         sent == 0 || sent + requests < requests_max && self.sent_bytes + bytes < bytes_max
     }
 
