@@ -444,8 +444,9 @@ impl Checkpointer {
     /// Records that the checkpoint has found the disk full; see the module's table.
     pub(crate) fn lacked_space(&mut self, engine: &mut Engine<impl Disk>, applied_index: u64) {
         // Only a durable, applied entry after a peer's snapshot proves that the log follows it.
-        let followed = applied_index.min(engine.durable().0.index);
-        let has_fallback = matches!(engine.checkpoints(), [newest, _, ..] if !newest.installed || followed > newest.at.index);
+        let reached = applied_index.min(engine.durable().0.index);
+        let is_followed = |info: &CheckpointInfo| !info.installed || reached > info.at.index;
+        let has_fallback = matches!(engine.checkpoints(), [newest, _, ..] if is_followed(newest));
         if self.space_failures >= 2 && has_fallback {
             tracing::warn!("no disk space for a checkpoint: deleting the older checkpoint");
             engine.drop_fallback();
