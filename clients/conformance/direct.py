@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Sequence
-from typing import Optional
 
 from clusters import require
 from proxy import ERROR_REPLY, HEADER, read_frame, with_checksum
@@ -25,7 +24,7 @@ async def commit_offset(leader: str, reader: str, revision: int) -> None:
     await _ask(leader, 3, KEEP_PLACE, _text(reader) + struct.pack("<Q", revision))
 
 
-async def stored_checksum(leader: str, log: str, producer: str) -> Optional[int]:
+async def stored_checksum(leader: str, log: str, producer: str) -> int | None:
     """The checksum in the fingerprint of a named producer, if it has one."""
     page = await _ask(leader, 11, LOG_PRODUCERS, _text(log) + _text(producer) + b"\x01" + _text(producer + "\0"))
     fingerprint = page.partition(_text(producer))[2][8:]

@@ -17,7 +17,7 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from clusters import HOST, NAME, NAME_HOSTS, UNCERTIFIED_HOST
 
@@ -91,7 +91,7 @@ class Direction:
     """One direction of the link that all connections of a client share."""
 
     def __init__(self) -> None:
-        self.bits_per_second: Optional[float] = None
+        self.bits_per_second: float | None = None
         self._free_at = 0.0
 
     async def carry(self, frame: Frame) -> None:
@@ -103,17 +103,17 @@ class Direction:
 class Proxy:
     """The network of one client."""
 
-    def __init__(self, nodes: Sequence[str], tls: Optional[ssl.SSLContext] = None) -> None:
+    def __init__(self, nodes: Sequence[str], tls: ssl.SSLContext | None = None) -> None:
         self.addresses: list[str] = []
         """The address at which the client reaches each node."""
         self.requests: Counter[str] = Counter()
         self.errors: Counter[int] = Counter()
         """The error replies of the nodes, by their codes."""
-        self.reply_to_lose: Optional[tuple[int, str]] = None
+        self.reply_to_lose: tuple[int, str] | None = None
         """The kind of the next reply to drop, and the fault that follows."""
-        self.version_max: Optional[int] = None
+        self.version_max: int | None = None
         """The highest protocol version that new connections can negotiate."""
-        self.inflight_requests_max: Optional[int] = None
+        self.inflight_requests_max: int | None = None
         """The limit that the nodes appear to have on the requests of one connection."""
         self.corrupts_batches = False
         """Whether the first message of each page of a log gets a wrong length."""
@@ -269,7 +269,7 @@ class Proxy:
             finally:
                 replies.cancel()
                 node_writer.close()
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass  # The node is down, or the run has ended.
         finally:
             for request in connection.unanswered.values():
@@ -375,7 +375,7 @@ def with_checksum(frame: bytes) -> bytes:
     return frame[:4] + struct.pack("<I", zlib.crc32(frame[:4] + frame[8:])) + frame[8:]
 
 
-async def read_frame(reader: asyncio.StreamReader) -> Optional[Frame]:
+async def read_frame(reader: asyncio.StreamReader) -> Frame | None:
     """The next frame, or `None` at the end of the connection."""
     with suppress(asyncio.IncompleteReadError, OSError):
         header = await reader.readexactly(HEADER.size)

@@ -14,8 +14,8 @@ import threading
 import traceback
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
-from typing import Any, Optional
+from datetime import UTC, datetime
+from typing import Any
 
 import holdfast_client as holdfast
 from holdfast_client import aio
@@ -34,11 +34,11 @@ async def all_of(items: Any) -> list[Any]:
     return [item async for item in items] if hasattr(items, "__aiter__") else list(items)
 
 
-def text(value: Optional[bytes]) -> Optional[str]:
+def text(value: bytes | None) -> str | None:
     return None if value is None else value.decode()
 
 
-def value_of(item: Any) -> Optional[str]:
+def value_of(item: Any) -> str | None:
     return None if item is None else text(item.value)
 
 
@@ -88,7 +88,7 @@ def result_of(result: holdfast.Result) -> Any:
 
 
 def start_of(start: Any) -> Any:
-    return datetime.fromtimestamp(start["time_ms"] / 1000, timezone.utc) if isinstance(start, dict) else start
+    return datetime.fromtimestamp(start["time_ms"] / 1000, UTC) if isinstance(start, dict) else start
 
 
 def messages_of(messages: list[holdfast.Message]) -> list[Json]:
@@ -287,7 +287,7 @@ class Driver:
         return await done(on.append(request["prefix"], request["value"]))
 
     async def do_records(self, on: Any, request: Json) -> Any:
-        records, values = on.records(request["prefix"]), list[Optional[str]]()
+        records, values = on.records(request["prefix"]), list[str | None]()
         while len(values) < request["count"]:
             values += map(value_of, await done(records.next()))
         return values

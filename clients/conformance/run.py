@@ -18,7 +18,6 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Optional
 
 from clusters import HOST, TARGET, Failure, clear_settings, name_resolver, new_cluster, use_batch_scheduling
 from driver import Driver, Json
@@ -44,11 +43,11 @@ class Suite:
     def __init__(self, program: str, is_verbose: bool) -> None:
         self.shared = new_cluster(program, 3)
         self.secured = new_cluster(program, 1)
-        self._securing: Optional[asyncio.Future[int]] = None
+        self._securing: asyncio.Future[int] | None = None
         self._program = program
         self._directory = directory = self.shared.directory
         self._is_verbose = is_verbose
-        self._leader: Optional[asyncio.Future[int]] = None
+        self._leader: asyncio.Future[int] | None = None
         self._resolver = name_resolver(directory)
         for kind in (["authority"], ["node", HOST]):
             subprocess.run([program, "cert", *kind, "--dir", directory], check=True, capture_output=True)
@@ -96,7 +95,7 @@ class Suite:
         print(f"FAILED {title}\n  {failure}", flush=True)
         return False
 
-    async def _attempt(self, driver: Driver, scenario: Json) -> tuple[Optional[Failure], float]:
+    async def _attempt(self, driver: Driver, scenario: Json) -> tuple[Failure | None, float]:
         """Returns the failure, if any, and the longest stall of a node, the driver or the runner in seconds."""
         async with AsyncExitStack() as cleanup:
             if "cluster" in scenario:
@@ -153,7 +152,7 @@ def build_go_driver() -> None:
         sys.exit("cannot build the Go driver: install Go 1.25 or later and a C compiler, or choose other drivers with --driver")
 
 
-def driver_commands(selected: Optional[list[str]]) -> dict[str, list[str]]:
+def driver_commands(selected: list[str] | None) -> dict[str, list[str]]:
     known = {mode: [sys.executable, str(HERE / "python_driver.py"), mode] for mode in ("threads", "asyncio")}
     known["rust"] = [str(TARGET / "debug" / "examples" / "conformance_driver")]
     known["go"] = ["env", "GORACE=halt_on_error=1", str(GO_DRIVER)]

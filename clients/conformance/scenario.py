@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Awaitable, Sequence
-from typing import Any, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
 
 from clusters import Cluster, Failure, raft_log_totals
 from direct import commit_offset, count_watches, produce_without_checksum, stored_checksum
@@ -142,7 +142,7 @@ class Run:
         limit = step.get("within", STEP_SECONDS)
         try:
             reply = await asyncio.wait_for(self._execute(step), limit)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise Failure(f"{json.dumps(written)}\n  did not finish within {limit:g} s") from None
         if "error" in step:
             is_expected = "error" in reply and matches(step["error"], reply["error"])

@@ -15,9 +15,8 @@ import os
 import statistics
 import sys
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import Callable
 
 from clusters import HOST, TARGET, Cluster, Failure, Link, Port, clear_settings, memory_directory, require, wait_until
 from driver import Driver

@@ -84,7 +84,7 @@ class Site:
         run("ip", "-batch", "-", stdin="link add name site type bridge\nlink set dev site up\n")
 
     @contextmanager
-    def machines(self, count: int) -> Iterator[list["Machine"]]:
+    def machines(self, count: int) -> Iterator[list[Machine]]:
         """Boots new machines with the addresses of the manual, from 10.0.0.1."""
         machines = [Machine(number) for number in range(1, count + 1)]
         try:

@@ -32,7 +32,7 @@ class Counts:
     toolchain: str = ""
 
     @staticmethod
-    def read(path: Path) -> "Counts":
+    def read(path: Path) -> Counts:
         rows = [line.split("\t") for line in path.read_text().splitlines()]
         toolchain = rows.pop(0)[0] if rows and len(rows[0]) == 1 else ""
         return Counts({name: float(number) for name, number in rows}, toolchain)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import mean
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from harness.checks import TIMEOUT_S, require
 from harness.processes import TARGET
@@ -24,8 +24,6 @@ from holdfast_client._protocol import VERSION_MAX, VERSION_MIN
 from counts import callgrind
 from counts.baseline import Counts
 from counts.lockstep import TICK_US, LockstepCluster, one_core
-
-R = TypeVar("R")
 
 PROFILES = TARGET / "costs"
 # Enough that one pass of the state's self-check outlasts the workloads. The ticks between two passes are cheaper than the others.
@@ -97,7 +95,7 @@ class Driver:
     def _take_keys(self, shape: Shape) -> list[bytes]:
         return list(itertools.islice(self._keys, shape.clients * shape.depth))
 
-    def _exchange(self, shape: Shape, requests: Sequence[object], expected: type[R]) -> list[R]:
+    def _exchange[R](self, shape: Shape, requests: Sequence[object], expected: type[R]) -> list[R]:
         """Runs one round, and returns the replies in the order of the requests."""
         ids = [next(self._ids) for _ in requests]
         frames = map(encode_frame, ids, map(encode_body, requests))

@@ -1,4 +1,4 @@
-"""What all Python tests of real processes share. It runs on Python 3.9, and needs only the standard library.
+"""What all Python tests of real processes share. It needs only the standard library.
 
 checks      assertions, waiting, and reports of results
 processes   commands, and background processes with logs

@@ -5,12 +5,9 @@ from __future__ import annotations
 import sys
 import time
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Callable, Optional, TypeVar
-
-T = TypeVar("T")
 
 # The default limit of every wait and command. Only a failing test takes this long.
 TIMEOUT_S = 240
@@ -30,7 +27,7 @@ def require(condition: object, problem: str) -> None:
         raise Failure(problem)
 
 
-def wait_until(claim: str, condition: Callable[[], Optional[T]], timeout_s: float = TIMEOUT_S) -> T:
+def wait_until[T](claim: str, condition: Callable[[], T | None], timeout_s: float = TIMEOUT_S) -> T:
     """Polls `condition`, less often as time passes, and returns its first true result."""
     begun = time.monotonic()
     while not (result := condition()):
@@ -40,10 +37,10 @@ def wait_until(claim: str, condition: Callable[[], Optional[T]], timeout_s: floa
     return result
 
 
-def retry_until(claim: str, condition: Callable[[], Optional[T]], timeout_s: float = TIMEOUT_S) -> T:
+def retry_until[T](claim: str, condition: Callable[[], T | None], timeout_s: float = TIMEOUT_S) -> T:
     """Like `wait_until`, for a condition that raises `Failure` or `OSError` while a server is down."""
 
-    def tolerant() -> Optional[T]:
+    def tolerant() -> T | None:
         with suppress(Failure, OSError):
             return condition()
         return None

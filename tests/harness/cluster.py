@@ -7,7 +7,7 @@ import os
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from harness.checks import require, wait_until
 from harness.network import private_host
@@ -40,7 +40,7 @@ class Cluster(Servers):
         size: int = 3,
         flags: Sequence[str] = (),
         listeners: Sequence[Port] = (),
-        host: Optional[str] = None,
+        host: str | None = None,
         parent: Path = WORK,
     ) -> None:
         found = shutil.which(program)
@@ -93,7 +93,7 @@ class Cluster(Servers):
         output = attempt(*self.client_command("status", "--output=json")).stdout
         return [node for node in json.loads(output or "[]") if node["reachable"]]
 
-    def find_leader(self) -> Optional[int]:
+    def find_leader(self) -> int | None:
         leaders = {node["node"]: node["leader"] for node in self.status() if (node["lag"] or 0) < LAG_MAX}
         return next((node for node in leaders if leaders == dict.fromkeys(self.processes, node)), None)
 

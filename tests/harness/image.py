@@ -15,7 +15,7 @@ import tarfile
 import tempfile
 import time
 from pathlib import Path, PurePosixPath
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from harness import foreign_packages, tools
 from harness.architectures import Architecture, architecture_of, install
@@ -32,7 +32,7 @@ Json = dict[str, Any]
 class Entry(NamedTuple):
     """A file of a tar archive, or a directory if it has no content."""
 
-    content: Optional[bytes]
+    content: bytes | None
     mode: int = 0o644
     owner: int = 0
 
@@ -137,7 +137,7 @@ def released_libraries(architecture: Architecture, scratch: Path) -> Path:
     return next(scratch.rglob("libc.so.6")).parent
 
 
-def shared_libraries(program: Path, directory: Optional[Path] = None) -> dict[str, Path]:
+def shared_libraries(program: Path, directory: Path | None = None) -> dict[str, Path]:
     """The loader and the libraries of a program, by their paths in a root file system. `ldd` reads only native programs."""
     install("binutils")
     architecture = architecture_of(program)

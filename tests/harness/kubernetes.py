@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from harness.checks import TIMEOUT_S, Failure, wait_until
 from harness.network import certificates
@@ -99,7 +99,7 @@ class ApiServer:
     def connect(self) -> http.client.HTTPSConnection:
         return http.client.HTTPSConnection("127.0.0.1", PORT, context=self.tls, timeout=90)
 
-    def send(self, method: str, path: str, body: Optional[Object] = None) -> tuple[int, bytes]:
+    def send(self, method: str, path: str, body: Object | None = None) -> tuple[int, bytes]:
         """One attempt on this thread's connection. The status is 0 if the connection failed."""
         connection = self.local.connection = getattr(self.local, "connection", None) or self.connect()
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -111,7 +111,7 @@ class ApiServer:
             connection.close()
             return 0, str(error).encode()
 
-    def request(self, method: str, path: str, body: Optional[Object] = None) -> Object:
+    def request(self, method: str, path: str, body: Object | None = None) -> Object:
         """Repeats a request while the server or its store is unavailable."""
         deadline, is_repeated = time.monotonic() + TIMEOUT_S, False
         while True:

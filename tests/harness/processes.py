@@ -8,11 +8,11 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Optional, Union
+from typing import Any
 
 from harness.checks import LOGS, TIMEOUT_S, Failure, require, wait_until
 
-Argument = Union[str, Path]
+Argument = str | Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
@@ -26,9 +26,7 @@ def clear_settings() -> None:
         del os.environ[name]
 
 
-def attempt(
-    *command: Argument, stdin: str = "", timeout_s: Optional[float] = TIMEOUT_S, **options: Any
-) -> subprocess.CompletedProcess[str]:
+def attempt(*command: Argument, stdin: str = "", timeout_s: float | None = TIMEOUT_S, **options: Any) -> subprocess.CompletedProcess[str]:
     """Runs a command that may fail, and captures its output. `options` are those of `subprocess.run`."""
     try:
         return subprocess.run(command, check=False, input=stdin, capture_output=True, text=True, timeout=timeout_s, **options)

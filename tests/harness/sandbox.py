@@ -11,7 +11,7 @@ import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from harness.processes import Argument, attempt
 
@@ -27,9 +27,7 @@ def is_available() -> bool:
     return bool(shutil.which("unshare")) and attempt(*UNSHARE, *INIT, "true").returncode == 0
 
 
-def run(
-    command: Sequence[Argument], work: Path, cwd: Optional[Path] = None, env: Optional[Mapping[str, str]] = None, **options: Any
-) -> int:
+def run(command: Sequence[Argument], work: Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, **options: Any) -> int:
     """Returns the exit code. `work` becomes the command's `processes.WORK`, and its working directory by default.
 
     `env` adds variables, and `options` are those of `subprocess.run`.

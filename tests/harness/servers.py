@@ -12,13 +12,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from pathlib import Path
-from typing import Optional, TypeVar
+from typing import Self
 
 from harness.checks import print_logs, require, wait_until
 from harness.network import free_base_port
 from harness.processes import WORK, Process
-
-S = TypeVar("S", bound="Servers")
 
 
 class Port(IntEnum):
@@ -34,7 +32,7 @@ class Port(IntEnum):
 class Servers(ABC):
     """Nodes numbered from 1, with their data and logs in a new directory below `parent`. No node runs before `start` or `launch`."""
 
-    def __init__(self, name: str, size: int, host: str = "127.0.0.1", base_port: Optional[int] = None, parent: Path = WORK) -> None:
+    def __init__(self, name: str, size: int, host: str = "127.0.0.1", base_port: int | None = None, parent: Path = WORK) -> None:
         self.name, self.nodes = name, range(1, size + 1)
         self.host, self.base_port = host, base_port or free_base_port(host)
         parent.mkdir(parents=True, exist_ok=True)
@@ -49,7 +47,7 @@ class Servers(ABC):
         """The command that runs a node."""
 
     @abstractmethod
-    def find_leader(self) -> Optional[int]:
+    def find_leader(self) -> int | None:
         """The leader, if every running node serves and follows it."""
 
     def port(self, node: int, kind: Port) -> int:
@@ -83,7 +81,7 @@ class Servers(ABC):
     def leader(self) -> int:
         """Waits until every running node serves, and returns the leader. It fails at once if a node has exited."""
 
-        def find() -> Optional[int]:
+        def find() -> int | None:
             self.require_running()
             return self.find_leader()
 
@@ -119,7 +117,7 @@ class Servers(ABC):
             shutil.rmtree(self.directory)
 
     @contextmanager
-    def running(self: S) -> Iterator[S]:
+    def running(self) -> Iterator[Self]:
         """Launches all nodes and destroys them after the block. If the block fails, it first prints their logs."""
         try:
             self.launch()

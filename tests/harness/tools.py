@@ -8,9 +8,8 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Callable, Optional
 
 from harness.processes import ROOT, TARGET, Argument, attempt, describe
 
@@ -21,7 +20,7 @@ class Unavailable(Exception):
     """A tool is missing or a download failed, which says nothing about holdfast."""
 
 
-def output(*command: Argument, cwd: Path = ROOT, env: Optional[Mapping[str, str]] = None, downloads: bool = False) -> str:
+def output(*command: Argument, cwd: Path = ROOT, env: Mapping[str, str] | None = None, downloads: bool = False) -> str:
     """Runs a step of a build without a time limit. A failure ends the script, unless the step `downloads`."""
     if not shutil.which(command[0]):
         raise Unavailable(f"{command[0]} is not installed")
@@ -46,7 +45,7 @@ def cached(name: str, install: Callable[[Path], object]) -> Path:
     return directory
 
 
-def cargo_executables(*arguments: str, cwd: Path = ROOT, env: Optional[Mapping[str, str]] = None) -> list[Path]:
+def cargo_executables(*arguments: str, cwd: Path = ROOT, env: Mapping[str, str] | None = None) -> list[Path]:
     """The programs that a cargo command builds."""
     messages = map(json.loads, output("cargo", *arguments, "--message-format=json-render-diagnostics", cwd=cwd, env=env).splitlines())
     return sorted(Path(message["executable"]) for message in messages if message.get("executable"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from typing import Callable, Optional
+from collections.abc import Callable
 
 from harness.checks import Failure, wait_until
 
@@ -15,7 +15,7 @@ class Worker:
         self.name = name
         # The number of calls that have returned.
         self.steps = 0
-        self._error: Optional[Exception] = None
+        self._error: Exception | None = None
         self._is_cancelled = threading.Event()
         self._thread = threading.Thread(target=self._repeat, args=(step, pause_s), daemon=True)
         self._thread.start()

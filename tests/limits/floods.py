@@ -166,7 +166,7 @@ class Keys:
                     else:
                         require(time.monotonic() - accepted_at < REPLY_TIMEOUT_S, f"keys fail with {Code(code).name}")
                         await asyncio.sleep(0.1)
-            except (OSError, asyncio.IncompleteReadError):
+            except OSError, asyncio.IncompleteReadError:
                 return False
             finally:
                 writer.close()

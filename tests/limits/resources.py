@@ -97,7 +97,7 @@ class LimitedCluster(Cluster):
         return [*enter, *super().command(node)]
 
     @contextmanager
-    def running(self) -> Iterator["LimitedCluster"]:
+    def running(self) -> Iterator[LimitedCluster]:
         with self._resources:
             for node in self.nodes:
                 if self.limit.volume_bytes:

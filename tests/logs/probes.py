@@ -8,14 +8,11 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from harness.cluster import Cluster
 from harness.network import fetch, metric
 from harness.processes import Process
 from harness.servers import Port
-
-T = TypeVar("T")
 
 
 def cpu_seconds(processes: Iterable[Process]) -> float:
@@ -61,7 +58,7 @@ def highest(cluster: Cluster, series: str) -> float:
 
 
 @contextmanager
-def sampling(probe: Callable[[], T], interval_s: float) -> Iterator[list[T]]:
+def sampling[T](probe: Callable[[], T], interval_s: float) -> Iterator[list[T]]:
     """Collects the results of `probe` during the block, and once more at its end."""
     samples: list[T] = []
     is_over = threading.Event()

@@ -230,8 +230,6 @@ def project_checks() -> Iterator[Check]:
     yield Check("log-operations", 'scripts/check-logs operations --bin "$PROGRAMS" --scale 0.2', 60)
     yield Check("console", 'scripts/check-console "$HOLDFAST"', 40, ["chromedriver", "chromium"])
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
-    # Its exit code is 2 if an interpreter is not available.
-    yield Check("python-versions", 'clients/python/tests/matrix "$HOLDFAST" || exit $(($? == 2 ? 77 : 1))', 240)
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90, ["go"])
     slow_reads = "failed: stale reads at the learner take .*"
     yield Check("sites", 'python3 -u clients/conformance/sites.py --holdfast "$HOLDFAST"', 90, ["go"], missed_target=slow_reads)

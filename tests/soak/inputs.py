@@ -79,7 +79,7 @@ class Snapshot:
     def key(self, check: Check) -> Key:
         return Key(digest(check.command, self.toolchain, self.hash_without(check.unread)))
 
-    def is_untouched_since(self, earlier: "Snapshot", check: Check) -> bool:
+    def is_untouched_since(self, earlier: Snapshot, check: Check) -> bool:
         """Whether no input of the check was written. Unlike the key, this also detects an edit that was undone."""
         return (self.toolchain, self._without(check.unread)) == (earlier.toolchain, earlier._without(check.unread))
 

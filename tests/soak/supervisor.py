@@ -35,7 +35,7 @@ def children() -> list[int]:
             with open(f"/proc/{process}/stat", "rb") as stat:
                 if int(stat.read().rpartition(b")")[2].split()[1]) == os.getpid():
                     found.append(int(process))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Optional
+from typing import Any
 
 from ._frames import HEADER, Body
 from ._messages import KINDS, Certainty, Error, Origin, kind_of
@@ -54,7 +54,7 @@ class Part:
                 break
         self.results: list[Any] = [None] * len(self.requests)
         """The reply or the `HoldfastError` of each request; `None` while it has neither."""
-        self.fatal_error: Optional[HoldfastError] = None
+        self.fatal_error: HoldfastError | None = None
         """The error because of which the rest of the batch must not be sent."""
         self._unfinished: Sequence[int] = range(len(self.requests))
         self._may_have_applied: set[int] = set()

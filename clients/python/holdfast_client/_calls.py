@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
-from typing import Any, Callable, Generic, Optional, TypeVar, Union, cast
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, cast
 
 from . import _messages as messages
 from ._batches import Part
@@ -35,10 +35,7 @@ from ._transactions import (
 from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, OpenRange, Order, RangeItem, range_of, record_position
 from .errors import Code, ConditionFailed, HoldfastError, check
 
-S = TypeVar("S")
-T = TypeVar("T")
-
-Expected = Union[None, int, str, bytes]
+Expected = int | str | bytes | None
 """The state that a compare-and-set expects of a key: `None` (absent), a `mod_revision` or a value."""
 
 
@@ -48,38 +45,38 @@ class Reads:
     def __init__(self, core: Core) -> None:
         self._core = core
 
-    def get(self, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Flow[Optional[Item]]:
+    def get(self, key: Text, revision: int, consistency: Consistency, timeout: float | None) -> Flow[Item | None]:
         get = get_request(key, revision, consistency)
         got, _ = yield from self._core.exchange(lambda: get, self._core.until(timeout), messages.Got)
         return got.item
 
-    def count(self, keys: Keys, revision: int, consistency: Consistency, timeout: Optional[float]) -> Flow[int]:
+    def count(self, keys: Keys, revision: int, consistency: Consistency, timeout: float | None) -> Flow[int]:
         count = messages.Count(consistency, revision, keys)
         return (yield from self._core.call(lambda: count, self._core.until(timeout), messages.Counted)).keys
 
-    def lock_state(self, name: Text, timeout: Optional[float]) -> Flow[LockReply]:
+    def lock_state(self, name: Text, timeout: float | None) -> Flow[LockReply]:
         query = messages.LockQuery(Consistency.LINEARIZABLE, name)
         return (yield from self._core.call(lambda: query, self._core.until(timeout), LockReply))
 
-    def revoke_lock(self, name: Text, token: int, timeout: Optional[float]) -> Flow[None]:
+    def revoke_lock(self, name: Text, token: int, timeout: float | None) -> Flow[None]:
         revoke = messages.LockRelease(NO_SESSION, name, token)
         yield from self._core.call(lambda: revoke, self._core.until(timeout), messages.LockReleased)
 
-    def compact(self, revision: int, force: bool, timeout: Optional[float]) -> Flow[int]:
+    def compact(self, revision: int, force: bool, timeout: float | None) -> Flow[int]:
         if not force:
             yield from self._check_readers(revision, timeout)
         compact = messages.Compact(revision)
         return (yield from self._core.call(lambda: compact, self._core.until(timeout), messages.Compacted)).revision
 
-    def commit_offset(self, reader: Text, revision: int, timeout: Optional[float]) -> Flow[None]:
+    def commit_offset(self, reader: Text, revision: int, timeout: float | None) -> Flow[None]:
         place = messages.KeepPlace(reader, revision)
         yield from self._core.call(lambda: place, self._core.until(timeout), messages.PlaceKept)
 
-    def readers(self, timeout: Optional[float]) -> Flow[list[ConsumerOffset]]:
+    def readers(self, timeout: float | None) -> Flow[list[ConsumerOffset]]:
         readers = messages.Readers(Consistency.LINEARIZABLE)
         return list((yield from self._core.call(lambda: readers, self._core.until(timeout), messages.ReaderList)).readers)
 
-    def _check_readers(self, revision: int, timeout: Optional[float]) -> Flow[None]:
+    def _check_readers(self, revision: int, timeout: float | None) -> Flow[None]:
         """Raises if a change feed consumer needs a retained revision below `revision`."""
         try:
             readers = yield from self.readers(timeout)
@@ -106,7 +103,7 @@ class Writes:
     def __init__(self, core: Core) -> None:
         self._core = core
 
-    def write(self, build: Callable[[Origin], Any], timeout: Optional[float], expected: type[T]) -> Flow[T]:
+    def write[T](self, build: Callable[[Origin], Any], timeout: float | None, expected: type[T]) -> Flow[T]:
         write = build(NO_SESSION)
         answer, _ = yield from self._core.exchange(lambda: write, self._core.until(timeout), expected)
         return answer
@@ -115,24 +112,22 @@ class Writes:
         """Sends a part of a pipeline, until each request has a result. Raises if the requests that remain have failed."""
         yield from self._core.exchange(lambda: part, until, Part)
 
-    def put(self, key: Text, value: Text, timeout: Optional[float], life: int = 0) -> Flow[int]:
+    def put(self, key: Text, value: Text, timeout: float | None, life: int = 0) -> Flow[int]:
         if life:
             return (yield from self.transaction([Put(key, value, life)], timeout)).revision
         return (yield from self.write(lambda origin: messages.Put(origin, key, value), timeout, messages.PutDone)).revision
 
-    def delete(self, keys: Keys, timeout: Optional[float]) -> Flow[Deleted]:
+    def delete(self, keys: Keys, timeout: float | None) -> Flow[Deleted]:
         return self.write(delete_builder(keys), timeout, Deleted)
 
-    def compare_and_set(
-        self, key: Text, expected: Expected, value: Optional[Text], timeout: Optional[float], life: int = 0
-    ) -> Flow[Compared]:
+    def compare_and_set(self, key: Text, expected: Expected, value: Text | None, timeout: float | None, life: int = 0) -> Flow[Compared]:
         if life:
             check(value is not None, "compare_and_set cannot set a ttl when it deletes the key; pass a value or omit ttl")
             return (yield from self._compare_and_put(expected, Put(key, cast(Text, value), life), timeout))
         expect = expect_of(expected)
         return (yield from self.write(lambda origin: messages.CompareAndSet(origin, key, expect, value), timeout, Compared))
 
-    def _compare_and_put(self, expected: Expected, put: Put, timeout: Optional[float]) -> Flow[Compared]:
+    def _compare_and_put(self, expected: Expected, put: Put, timeout: float | None) -> Flow[Compared]:
         """Performs a compare-and-set as a transaction, because the protocol's compare-and-set request carries no TTL."""
         until = self._core.until(timeout)
         try:
@@ -142,13 +137,13 @@ class Writes:
             return Compared(got.revision, False, got.item.mod_revision if got.item else 0)
         return Compared(done.revision, True, done.revision)
 
-    def transaction(self, operations: Sequence[Operation], timeout: Optional[float]) -> Flow[TransactionDone]:
+    def transaction(self, operations: Sequence[Operation], timeout: float | None) -> Flow[TransactionDone]:
         return self.write(transaction_builder(operations), timeout, TransactionDone)
 
-    def append(self, prefix: Text, value: Text, timeout: Optional[float], life: int) -> Flow[int]:
+    def append(self, prefix: Text, value: Text, timeout: float | None, life: int) -> Flow[int]:
         return then(self.append_batch(prefix, [value], timeout, life), lambda positions: positions.start)
 
-    def append_batch(self, prefix: Text, values: Iterable[Text], timeout: Optional[float], life: int) -> Flow[range]:
+    def append_batch(self, prefix: Text, values: Iterable[Text], timeout: float | None, life: int) -> Flow[range]:
         if isinstance(values, (str, bytes, bytearray, memoryview)):
             raise TypeError(f"append_batch takes a list of values, not one {type(values).__name__}; use append for one value")
         # Iterate before the call starts, because the application's generator must not run inside the client.
@@ -156,11 +151,11 @@ class Writes:
         check(bool(records), "append_batch needs at least one value")
         return then(self.transaction(records, timeout), lambda done: positions_of(prefix, done))
 
-    def add(self, key: Text, amount: int, timeout: Optional[float]) -> Flow[int]:
+    def add(self, key: Text, amount: int, timeout: float | None) -> Flow[int]:
         (result,) = (yield from self.transaction([Add(key, amount)], timeout)).results
         return cast(Added, result).number
 
-    def fence_advance(self, register: Text, token: int, timeout: Optional[float]) -> Flow[None]:
+    def fence_advance(self, register: Text, token: int, timeout: float | None) -> Flow[None]:
         yield from self.transaction([Advance(register, token)], timeout)
 
 
@@ -224,10 +219,10 @@ def _condition(key: Text, expected: Expected) -> Condition:
     return Value(key) == expected
 
 
-class Stream(Generic[T]):
+class Stream[T]:
     """A paginated result. The threaded and asyncio clients wrap it in an iterator."""
 
-    def __init__(self, core: Core, timeout: Optional[float]) -> None:
+    def __init__(self, core: Core, timeout: float | None) -> None:
         self.ready: deque[T] = deque()
         self.revision = 0
         """The revision being read; 0 before the first page if the caller specified none."""
@@ -246,7 +241,7 @@ class Stream(Generic[T]):
         """
         raise NotImplementedError
 
-    def _page(self, request: Any, expected: type[S]) -> Flow[S]:
+    def _page[S](self, request: Any, expected: type[S]) -> Flow[S]:
         """Requests a page. If the caller is cancelled, the next call for the same page continues the request."""
         core, timeout = self._core, self._timeout
         return self._resumable.run(request, lambda: core.call(lambda: request, core.until(timeout), expected))
@@ -255,7 +250,7 @@ class Stream(Generic[T]):
 class RangeStream(Stream[RangeItem]):
     """The keys of a range. All pages are read at one revision, however long the iteration takes."""
 
-    def __init__(self, core: Core, timeout: Optional[float], scan: messages.Scan) -> None:
+    def __init__(self, core: Core, timeout: float | None, scan: messages.Scan) -> None:
         super().__init__(core, timeout)
         self.revision = scan.revision
         self._scan = scan
@@ -284,7 +279,7 @@ class RangeStream(Stream[RangeItem]):
 class HistoryStream(Stream[KeyChange]):
     """The retained versions of a key, newest first."""
 
-    def __init__(self, core: Core, timeout: Optional[float], history: messages.History) -> None:
+    def __init__(self, core: Core, timeout: float | None, history: messages.History) -> None:
         super().__init__(core, timeout)
         self._history = history
         self._left = history.limit

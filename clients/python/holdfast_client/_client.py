@@ -8,9 +8,9 @@ runner's result unchanged.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
+from typing import Any, Self
 
 from . import _messages as messages
 from ._calls import Expected, HistoryStream, RangeStream, Writes
@@ -61,15 +61,10 @@ from ._types import (
 )
 from ._watches import WatchStream
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-T = TypeVar("T")
-
 ALL_NAMES = KeyRange.all()
 
 
-class Items(ItemsHandle[T]):
+class Items[T](ItemsHandle[T]):
     """An iterator that fetches its results from the cluster one page at a time.
 
     Iteration raises `HoldfastError` if a page cannot be fetched. After a transient error such as `Unavailable`, iterate
@@ -99,7 +94,7 @@ class Watcher(WatcherHandle, Items[Event]):
     raises `Compacted` if the next events are no longer retained; start a new mirror in that case.
     """
 
-    def next(self, *, timeout: Optional[float] = None) -> list[Event]:
+    def next(self, *, timeout: float | None = None) -> list[Event]:
         """Waits up to `timeout` seconds (default: forever) for events, and returns all that have arrived.
 
         An empty list means that no change occurred up to the position `upto`. Raises `Unavailable` if the cluster is
@@ -108,7 +103,7 @@ class Watcher(WatcherHandle, Items[Event]):
         """
         return self._runner.run(self._state.next(timeout))
 
-    def request_progress(self, *, timeout: Optional[float] = None) -> int:
+    def request_progress(self, *, timeout: float | None = None) -> int:
         """Returns the cluster's current revision, and advances `upto` to it once the events up to it have been consumed.
 
         The revision is linearizable: it includes every write that completed before this call. No event is consumed or
@@ -130,7 +125,7 @@ class Watcher(WatcherHandle, Items[Event]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
 
@@ -143,7 +138,7 @@ class Records(RecordsHandle, Items[Record]):
     Iteration raises `Unavailable` if the cluster is unreachable; iterate again to resume without losing records.
     """
 
-    def next(self, *, timeout: Optional[float] = None) -> list[Record]:
+    def next(self, *, timeout: float | None = None) -> list[Record]:
         """Returns the next stored records, or waits up to `timeout` seconds (default: forever) for new ones.
 
         An empty list means that the timeout expired. Raises `Unavailable` if the cluster is unreachable, and
@@ -161,7 +156,7 @@ class Records(RecordsHandle, Items[Record]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
 
@@ -174,7 +169,7 @@ class OptimisticTxn(OptimisticTxnHandle):
 
     _runner: Runner
 
-    def get(self, key: Text) -> Optional[bytes]:
+    def get(self, key: Text) -> bytes | None:
         """Returns the value of a key, including this transaction's buffered writes, or `None` if the key does not exist.
 
         Raises `Unavailable` after the transaction's timeout, and `Compacted` if the transaction's revision is no longer retained.
@@ -216,7 +211,7 @@ class Pipeline(PipelineHandle):
 
     _runner: Runner
 
-    def run(self, *, timeout: Optional[float] = None, raise_on_error: bool = True) -> list[Any]:
+    def run(self, *, timeout: float | None = None, raise_on_error: bool = True) -> list[Any]:
         """Sends the calls and empties the pipeline. Returns one result per call, in the order in which they were added.
 
         Each call is retried like a single call. If any call fails, raises `PipelineFailed`, whose `results` has a
@@ -237,7 +232,7 @@ class LockContext(LockHandle):
         self._runner.run(self._state.enter(self._guard))
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
             with keep_original_error(error):
                 self._runner.run(self._state.exit())
@@ -274,7 +269,7 @@ class Lock(LockContext):
         """
         return Session(self._runner, self._state.holder())
 
-    def acquire(self, *, timeout: Optional[float] = None) -> bool:
+    def acquire(self, *, timeout: float | None = None) -> bool:
         """Acquires the lock. Returns `True` on success, and `False` if the lock is still unavailable after `timeout` seconds.
 
         `timeout=0` tries once without queuing. Without a `timeout`, the call behaves like `with`: it raises
@@ -285,7 +280,7 @@ class Lock(LockContext):
         """
         return self._runner.run(self._state.acquire(timeout))
 
-    def release(self, *, timeout: Optional[float] = None) -> None:
+    def release(self, *, timeout: float | None = None) -> None:
         """Releases the lock. When the call returns, other clients can acquire it.
 
         Raises `SessionLost` or `NotHolder` if the lock was lost earlier, and `RuntimeError` if this object was not
@@ -309,7 +304,7 @@ class Leadership(LockContext):
     _runner: Runner
     _state: LeadershipState
 
-    def proclaim(self, value: Text, *, timeout: Optional[float] = None) -> int:
+    def proclaim(self, value: Text, *, timeout: float | None = None) -> int:
         """Updates the value that observers of the election see. Returns the revision of the write.
 
         Raises `NotHolder` or `SessionLost` if the leadership was lost, and `RuntimeError` before the election or after
@@ -318,7 +313,7 @@ class Leadership(LockContext):
         """
         return self._runner.run(self._state.proclaim(value, timeout))
 
-    def resign(self, *, timeout: Optional[float] = None) -> None:
+    def resign(self, *, timeout: float | None = None) -> None:
         """Resigns before the end of the `with` block, so that the next candidate becomes leader.
 
         Raises `NotHolder` or `SessionLost` if the leadership was lost earlier, and `RuntimeError` before the election
@@ -338,7 +333,7 @@ class Writer(Handle[Writes]):
 
     _runner: Runner
 
-    def put(self, key: Text, value: Text, *, ttl: Optional[float] = None, timeout: Optional[float] = None) -> int:
+    def put(self, key: Text, value: Text, *, ttl: float | None = None, timeout: float | None = None) -> int:
         """Sets a key to a value. Returns the revision of the write.
 
         A key has 1 to 4,096 bytes, and a value at most 1 MiB by default. With a `ttl` (1 s to 10 years), the key
@@ -349,7 +344,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.put(key, value, timeout, encode_ttl(ttl)))
 
-    def delete(self, keys: Keys, *, timeout: Optional[float] = None) -> Deleted:
+    def delete(self, keys: Keys, *, timeout: float | None = None) -> Deleted:
         """Deletes a key, or all keys of a `KeyRange` atomically. The result is truthy if at least one key was deleted.
 
         Raises `HoldfastError` for a range without an end, unless it is `KeyRange.all()` or `KeyRange.starting_at(key)`.
@@ -360,7 +355,7 @@ class Writer(Handle[Writes]):
         return self._runner.run(self._state.delete(keys, timeout))
 
     def compare_and_set(
-        self, key: Text, expected: Expected, value: Optional[Text], *, ttl: Optional[float] = None, timeout: Optional[float] = None
+        self, key: Text, expected: Expected, value: Text | None, *, ttl: float | None = None, timeout: float | None = None
     ) -> Compared:
         """Sets a key, or deletes it if `value` is `None`, only if the key matches `expected`. The result is truthy if it matched.
 
@@ -373,7 +368,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.compare_and_set(key, expected, value, timeout, encode_ttl(ttl)))
 
-    def transaction(self, operations: Sequence[Operation], *, timeout: Optional[float] = None) -> TransactionDone:
+    def transaction(self, operations: Sequence[Operation], *, timeout: float | None = None) -> TransactionDone:
         """Applies a list of operations atomically, at one revision. Returns the revision and one result per operation.
 
         The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `PutSequential`, `Append` and `Advance`. A
@@ -388,7 +383,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.transaction(operations, timeout))
 
-    def append(self, prefix: Text, value: Text, *, ttl: Optional[float] = None, timeout: Optional[float] = None) -> int:
+    def append(self, prefix: Text, value: Text, *, ttl: float | None = None, timeout: float | None = None) -> int:
         """Appends a record to `prefix`, and returns its position. In a `Session`, the record is appended exactly once.
 
         Positions rise in commit order, also across leader elections and restores, and have gaps. The record is an
@@ -402,7 +397,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.append(prefix, value, timeout, encode_ttl(ttl)))
 
-    def append_batch(self, prefix: Text, values: Iterable[Text], *, ttl: Optional[float] = None, timeout: Optional[float] = None) -> range:
+    def append_batch(self, prefix: Text, values: Iterable[Text], *, ttl: float | None = None, timeout: float | None = None) -> range:
         """Appends all `values` or none, like `append`, and returns their consecutive positions.
 
         The batch has at least one value, and the size limit of a transaction.
@@ -412,7 +407,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.append_batch(prefix, values, timeout, encode_ttl(ttl)))
 
-    def trim_records(self, prefix: Text, before: int, *, timeout: Optional[float] = None) -> int:
+    def trim_records(self, prefix: Text, before: int, *, timeout: float | None = None) -> int:
         """Deletes the records of `prefix` below the position `before`, oldest first, and returns their number.
 
         Unlike a range delete, it keeps other keys, such as the records of `account-10` when it trims `account-1`. It sends several
@@ -429,7 +424,7 @@ class Writer(Handle[Writes]):
         """
         return self._log(self._runner, LogState(self._runner.core, self._state, name))
 
-    def add(self, key: Text, amount: int = 1, *, timeout: Optional[float] = None) -> int:
+    def add(self, key: Text, amount: int = 1, *, timeout: float | None = None) -> int:
         """Atomically adds `amount` to a counter, and returns the new value.
 
         A counter is a signed 64-bit integer stored as decimal text; a missing key counts as 0. Raises `NotACounter` if
@@ -440,7 +435,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.add(key, amount, timeout))
 
-    def fence_advance(self, register: Text, token: int, *, timeout: Optional[float] = None) -> None:
+    def fence_advance(self, register: Text, token: int, *, timeout: float | None = None) -> None:
         """Advances the fencing register `register` to `token`. Raises `TokenPassed` if the register holds a higher token.
 
         A fencing register stores the highest token for an external resource that cannot check tokens itself. Use it
@@ -452,7 +447,7 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.fence_advance(register, token, timeout))
 
-    def draft(self, *, timeout: Optional[float] = None) -> OptimisticTxn:
+    def draft(self, *, timeout: float | None = None) -> OptimisticTxn:
         """Creates an `OptimisticTxn`, an optimistic transaction for read-modify-write loops.
 
         `timeout` is in seconds (default: the client's timeout). It limits each request, and the time from the first
@@ -484,14 +479,14 @@ class Session(SessionHandle, Writer):
 
     _runner: Runner
 
-    def wait(self, state: State, *, timeout: Optional[float] = None) -> bool:
+    def wait(self, state: State, *, timeout: float | None = None) -> bool:
         """Waits up to `timeout` seconds (default: forever) until the session is in `state`, and returns whether it is.
 
         Returns `False` early if the session is lost while the caller waits for another state.
         """
         return self._runner.run(self._state.wait(state, timeout))
 
-    def put_ephemeral(self, key: Text, value: Text, *, timeout: Optional[float] = None) -> int:
+    def put_ephemeral(self, key: Text, value: Text, *, timeout: float | None = None) -> int:
         """Sets an ephemeral key, which the cluster deletes when this session ends. Returns the revision of the write.
 
         Raises `SessionLost` if the session has already ended.
@@ -502,7 +497,7 @@ class Session(SessionHandle, Writer):
         return self._runner.run(self._state.put(key, value, timeout, self.id))
 
     def lock(
-        self, name: Text, *others: Text, shared: bool = False, limit: int = 1, delay: float = 0.0, timeout: Optional[float] = None
+        self, name: Text, *others: Text, shared: bool = False, limit: int = 1, delay: float = 0.0, timeout: float | None = None
     ) -> Lock:
         """Creates a `Lock` that uses this session. Acquire it with `with` or `acquire`.
 
@@ -519,7 +514,7 @@ class Session(SessionHandle, Writer):
         claim = Claim.of((name, *others), shared, limit, delay)
         return self._lock(self._runner, LockState(self._runner.core, claim, self._state, self.ttl, timeout))
 
-    def campaign(self, name: Text, value: Text, *, timeout: Optional[float] = None) -> Leadership:
+    def campaign(self, name: Text, value: Text, *, timeout: float | None = None) -> Leadership:
         """Creates a `Leadership` for the election `name`. Entering its `with` block waits until this session is the leader.
 
         Candidates become leader in arrival order. The leader publishes `value`, such as its address, to
@@ -530,7 +525,7 @@ class Session(SessionHandle, Writer):
         """
         return self._leadership(self._runner, LeadershipState(self._runner.core, to_bytes(name), value, self._state, timeout))
 
-    def close(self, *, timeout: Optional[float] = None) -> None:
+    def close(self, *, timeout: float | None = None) -> None:
         """Closes the session, which releases its locks and deletes its ephemeral keys. Also closes a session in the state `LOST`.
 
         Does nothing if the cluster has confirmed that the session has ended. After `timeout` seconds (default: the client's
@@ -541,7 +536,7 @@ class Session(SessionHandle, Writer):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with keep_original_error(error):
             self.close()
 
@@ -564,8 +559,8 @@ class Client(ClientHandle, Writer):
     _items: type[Items[Any]] = Items
 
     def get(
-        self, key: Text, *, revision: int = 0, consistency: Consistency = Consistency.LINEARIZABLE, timeout: Optional[float] = None
-    ) -> Optional[Item]:
+        self, key: Text, *, revision: int = 0, consistency: Consistency = Consistency.LINEARIZABLE, timeout: float | None = None
+    ) -> Item | None:
         """Returns the `Item` of a key, or `None` if the key does not exist.
 
         A nonzero `revision` reads that past revision, and raises `Compacted` if it is no longer retained.
@@ -574,7 +569,7 @@ class Client(ClientHandle, Writer):
         """
         return self._runner.get(self._reads, key, revision, consistency, timeout)
 
-    def get_many(self, keys: Iterable[Text], *, revision: int = 0, timeout: Optional[float] = None) -> Snapshot:
+    def get_many(self, keys: Iterable[Text], *, revision: int = 0, timeout: float | None = None) -> Snapshot:
         """Reads any number of keys at one revision. Returns that revision, and the `Item` or `None` of each key in order.
 
         The read is linearizable. A nonzero `revision` reads that past revision, and raises `Compacted` if it is no longer
@@ -595,7 +590,7 @@ class Client(ClientHandle, Writer):
         keys_only: bool = False,
         filter: Filter = EVERYTHING,
         consistency: Consistency = Consistency.LINEARIZABLE,
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> Items[RangeItem]:
         """Returns an iterator over the `(key, item)` pairs of a range. All pages are read at one revision.
 
@@ -609,7 +604,7 @@ class Client(ClientHandle, Writer):
         return self._items(self._runner, RangeStream(self._runner.core, timeout, scan))
 
     def count(
-        self, keys: Keys, *, revision: int = 0, consistency: Consistency = Consistency.LINEARIZABLE, timeout: Optional[float] = None
+        self, keys: Keys, *, revision: int = 0, consistency: Consistency = Consistency.LINEARIZABLE, timeout: float | None = None
     ) -> int:
         """Returns the number of keys in a range.
 
@@ -626,7 +621,7 @@ class Client(ClientHandle, Writer):
         before: int = 0,
         limit: int = 0,
         consistency: Consistency = Consistency.LINEARIZABLE,
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> Items[KeyChange]:
         """Returns an iterator over the retained versions of a key, newest first.
 
@@ -642,11 +637,11 @@ class Client(ClientHandle, Writer):
         self,
         keys: Keys,
         *,
-        after: Union[None, int, ChangePosition] = None,
+        after: None | int | ChangePosition = None,
         kind: EventKind = EventKind.ANY,
         previous: bool = False,
         keys_only: bool = False,
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> Watcher:
         """Watches a key or a range for changes, and returns a `Watcher`.
 
@@ -661,7 +656,7 @@ class Client(ClientHandle, Writer):
         stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, position, kind, previous, keys_only, False))
         return self._runner.run(then(stream.open(), lambda stream: self._watcher(self._runner, stream)))
 
-    def mirror(self, keys: Keys, *, timeout: Optional[float] = None) -> Watcher:
+    def mirror(self, keys: Keys, *, timeout: float | None = None) -> Watcher:
         """Returns a `Watcher` that delivers the current keys of a range as put events, then every later change, without a gap.
 
         Use it to maintain a local cache. The first request is sent when the watcher is read; `timeout` is the time in
@@ -670,7 +665,7 @@ class Client(ClientHandle, Writer):
         stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, None, EventKind.ANY, False, False, False))
         return self._watcher(self._runner, stream.mirror())
 
-    def records(self, prefix: Text, first: int = 0, *, timeout: Optional[float] = None) -> Records:
+    def records(self, prefix: Text, first: int = 0, *, timeout: float | None = None) -> Records:
         """Returns a `Records` iterator, which reads the stored records of `prefix` from position `first` on, then follows new ones.
 
         It needs the permissions to read and to watch the records. The first request is sent when the iterator is read;
@@ -679,14 +674,14 @@ class Client(ClientHandle, Writer):
         """
         return self._records(self._runner, RecordStream(self._runner.core, timeout, prefix, first))
 
-    def logs(self, names: Keys = ALL_NAMES, *, timeout: Optional[float] = None) -> list[LogStatus]:
+    def logs(self, names: Keys = ALL_NAMES, *, timeout: float | None = None) -> list[LogStatus]:
         """Returns the status of each log whose name is in a range (default: all logs), sorted by name.
 
         Raises `Unavailable` if a page takes more than `timeout` seconds (default: the client's timeout).
         """
         return self._runner.run(list_logs(self._runner.core, names, timeout))
 
-    def commit_offset(self, reader: Text, revision: int, *, timeout: Optional[float] = None) -> None:
+    def commit_offset(self, reader: Text, revision: int, *, timeout: float | None = None) -> None:
         """Stores the position of a named change feed consumer: it has processed all changes up to `revision`.
 
         The cluster retains a consumer's unread history beyond the normal retention period, within size limits.
@@ -700,14 +695,14 @@ class Client(ClientHandle, Writer):
     keep_place = commit_offset
     """The former name of `commit_offset`."""
 
-    def readers(self, *, timeout: Optional[float] = None) -> list[ConsumerOffset]:
+    def readers(self, *, timeout: float | None = None) -> list[ConsumerOffset]:
         """Returns the names and positions of all change feed consumers that were stored with `commit_offset`.
 
         Raises `Unavailable` if the cluster does not respond within `timeout` seconds (default: the client's timeout).
         """
         return self._runner.run(self._reads.readers(timeout))
 
-    def compact(self, revision: int, *, force: bool = False, timeout: Optional[float] = None) -> int:
+    def compact(self, revision: int, *, force: bool = False, timeout: float | None = None) -> int:
         """Discards the history below `revision`, and returns the oldest revision that is still readable.
 
         Current values are never discarded. Raises `HoldfastError` if `revision` does not exist yet. Without `force`, raises
@@ -718,7 +713,7 @@ class Client(ClientHandle, Writer):
         """
         return self._runner.run(self._reads.compact(revision, force, timeout))
 
-    def session(self, *, ttl: float = 10.0, label: Text = b"", timeout: Optional[float] = None) -> Session:
+    def session(self, *, ttl: float = 10.0, label: Text = b"", timeout: float | None = None) -> Session:
         """Opens a `Session`, and keeps it alive in the background until it is closed.
 
         The session expires `ttl` seconds (1 to 86,400) after its last keep-alive. `label` (at most 255 bytes)
@@ -736,7 +731,7 @@ class Client(ClientHandle, Writer):
         shared: bool = False,
         limit: int = 1,
         delay: float = 0.0,
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
         ttl: float = 10.0,
     ) -> Lock:
         """Creates a `Lock` that opens its own session for each acquisition. Acquire it with `with` or `acquire`.
@@ -755,14 +750,14 @@ class Client(ClientHandle, Writer):
         claim = Claim.of((name, *others), shared, limit, delay)
         return self._lock(self._runner, LockState(self._runner.core, claim, None, ttl, timeout))
 
-    def lock_state(self, name: Text, *, timeout: Optional[float] = None) -> LockReply:
+    def lock_state(self, name: Text, *, timeout: float | None = None) -> LockReply:
         """Returns the holder of a lock and the number of waiters.
 
         Raises `Unavailable` if the cluster does not respond within `timeout` seconds (default: the client's timeout).
         """
         return self._runner.run(self._reads.lock_state(name, timeout))
 
-    def locks(self, names: Keys, *, timeout: Optional[float] = None) -> Items[LockStatus]:
+    def locks(self, names: Keys, *, timeout: float | None = None) -> Items[LockStatus]:
         """Returns an iterator over the locks whose names are in a range, with their holders and waiters.
 
         Pages are fetched during iteration, which raises `Unavailable` if a page takes more than `timeout` seconds
@@ -770,7 +765,7 @@ class Client(ClientHandle, Writer):
         """
         return self._items(self._runner, LocksStream(self._runner.core, timeout, names))
 
-    def revoke_lock(self, name: Text, token: int, *, timeout: Optional[float] = None) -> None:
+    def revoke_lock(self, name: Text, token: int, *, timeout: float | None = None) -> None:
         """Force-releases the grant with this fencing token, in any session. Use it as a last resort for a stuck holder.
 
         The holder is not notified, and continues until a resource rejects its token. Raises `NotHolder` if the lock is
@@ -781,7 +776,7 @@ class Client(ClientHandle, Writer):
         """
         return self._runner.run(self._reads.revoke_lock(name, token, timeout))
 
-    def observe(self, name: Text, *, timeout: Optional[float] = None) -> Items[Optional[Leader]]:
+    def observe(self, name: Text, *, timeout: float | None = None) -> Items[Leader | None]:
         """Returns an endless iterator that yields the current `Leader` of an election, then waits for each change.
 
         It yields `None` when the election has no leader. Iteration raises `Unavailable` if the cluster is unreachable
@@ -789,7 +784,7 @@ class Client(ClientHandle, Writer):
         """
         return self._items(self._runner, LeaderStream(self._runner.core, timeout, name))
 
-    def close(self, *, timeout: Optional[float] = None) -> None:
+    def close(self, *, timeout: float | None = None) -> None:
         """Flushes the producers, then closes all sessions, which releases their locks, and all connections.
 
         Calls in progress raise `HoldfastError`. So does this call, after it has closed the client, if a producer could not store
@@ -804,6 +799,6 @@ class Client(ClientHandle, Writer):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with log_if_masked(error):
             self.close(timeout=self._timeout_after(error))

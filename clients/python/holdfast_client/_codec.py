@@ -1,16 +1,16 @@
 """Encodes and decodes protocol types. Each codec is derived from the annotations of a message's fields.
 
-A `NamedTuple` is its fields in order, an `Optional` is a presence byte and the value if present, a `Sequence` is a count and its
-items, and an `IntEnum` is one byte. Any other `Union` is the index of the member type followed by the value. A message class
+A `NamedTuple` is its fields in order, `T | None` is a presence byte and the value if present, a `Sequence` is a count and its
+items, and an `IntEnum` is one byte. Any other union is the index of the member type followed by the value. A message class
 therefore mirrors its row in docs/reference/protocol.md. Lengths are checked against the remaining bytes before anything is
 allocated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
-from typing import Annotated, Any, Callable, NamedTuple, Optional, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
 
 class Malformed(ValueError):
@@ -67,7 +67,7 @@ u128 = Annotated[int, _integer(16)]
 i64 = Annotated[int, _integer(8, signed=True)]
 
 
-def to_bytes(given: Union[str, bytes]) -> bytes:
+def to_bytes(given: str | bytes) -> bytes:
     """Converts a key, value or name to bytes. A `str` is encoded as UTF-8."""
     if type(given) is bytes:
         return given
@@ -78,7 +78,7 @@ def to_bytes(given: Union[str, bytes]) -> bytes:
     raise TypeError(f"keys, values and names must be bytes or str, not {type(given).__name__}")
 
 
-def _write_bytes(out: bytearray, value: Union[str, bytes]) -> None:
+def _write_bytes(out: bytearray, value: str | bytes) -> None:
     value = to_bytes(value)
     out += len(value).to_bytes(4, "little")
     out += value
@@ -95,7 +95,7 @@ def _read_text(reader: Reader) -> str:
         raise Malformed(f"a string field is not valid UTF-8: {error}") from None
 
 
-Text = Annotated[Union[str, bytes], Codec(_write_bytes, _read_bytes)]
+Text = Annotated[str | bytes, Codec(_write_bytes, _read_bytes)]
 """A byte string; a `str` is encoded as UTF-8."""
 
 
@@ -164,7 +164,7 @@ def one_of(members: Mapping[int, type]) -> Codec:
 
 def record_of(record: Any, **replaced: Codec) -> Codec:
     """The codec of a `NamedTuple`. `replaced` has the codecs of fields that an older message encodes differently."""
-    fields: Optional[list[Codec]] = None
+    fields: list[Codec] | None = None
 
     def codecs() -> list[Codec]:
         # Derive the field codecs on first use, because transaction operations are recursive types. Threads may race here, so assign
@@ -193,12 +193,12 @@ def read_extensions(reader: Reader) -> dict[int, bytes]:
 def number_extension(tag: int) -> Codec:
     """The codec of a last field that is an optional `u64` in the extension `tag`. It skips all other extensions."""
 
-    def write(out: bytearray, value: Optional[int]) -> None:
+    def write(out: bytearray, value: int | None) -> None:
         if value is not None:
             out += tag.to_bytes(2, "little")
             _write_bytes(out, value.to_bytes(8, "little"))
 
-    def read(reader: Reader) -> Optional[int]:
+    def read(reader: Reader) -> int | None:
         data = read_extensions(reader).get(tag)
         if data is not None and len(data) != 8:
             raise Malformed(f"extension {tag} has {len(data)} bytes; expected 8")

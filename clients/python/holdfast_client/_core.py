@@ -5,9 +5,9 @@ from __future__ import annotations
 import functools
 import logging
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, Callable, Optional, Protocol, TypeVar
+from typing import Any, Protocol
 
 from . import _messages as messages
 from ._batches import Followers, Part
@@ -23,9 +23,6 @@ from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
 from ._unflushed import Unflushed
 from ._waiters import Waiters
 from .errors import Code, HoldfastError, error_of
-
-S = TypeVar("S")
-T = TypeVar("T")
 
 TIMEOUT_SECONDS = 5.0
 """The timeout of a call if the application sets none."""
@@ -64,12 +61,12 @@ NEED_ALL_MEMBERS = (messages.Append, messages.LogWrite, messages.LogRead, messag
 """Requests that no node can serve while one member is too old for them."""
 
 
-def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
+def then[S, T](flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
     """Runs the generator `flow` to completion, passes its result to `make`, and returns the result of `make`."""
     return make((yield from flow))
 
 
-def immediately(function: Callable[[], T]) -> Flow[T]:
+def immediately[T](function: Callable[[], T]) -> Flow[T]:
     """Wraps `function` in a generator, the form in which the client executes calls. The generator does no I/O and never waits."""
     yield from ()
     return function()
@@ -108,7 +105,7 @@ class Core:
     """The state that all calls of a client share."""
 
     def __init__(
-        self, endpoints: Sequence[str], timeout: Optional[float], cluster_id: Optional[int], random: Random, follows_leader: bool = True
+        self, endpoints: Sequence[str], timeout: float | None, cluster_id: int | None, random: Random, follows_leader: bool = True
     ) -> None:
         self.now = 0.0
         """The monotonic time in seconds. The runner sets it before it resumes a call, because the core reads no clock."""
@@ -154,7 +151,7 @@ class Core:
         """Maps each address that had a connect timeout to the time at which the client may try it again."""
         self._unavailable: dict[str, float] = {}
         """Maps each address that was unavailable to the time until which the search for a leader prefers other nodes."""
-        self._rejection: Optional[Error] = None
+        self._rejection: Error | None = None
         """The last permanent rejection of a handshake, until a node accepts the client or serves a call.
 
         It outlives its call, because the next call may use up its timeout on unreachable nodes.
@@ -171,7 +168,7 @@ class Core:
         """The connect timeout that the observed latency calls for."""
         self._probed: set[str] = set()
         """The addresses that are being asked whether they have replaced a silent leader."""
-        self._term: Optional[int] = None
+        self._term: int | None = None
         """The highest term in a status reply."""
         self._endpoints = tuple(endpoints)
         self._nodes = list(endpoints)
@@ -182,10 +179,10 @@ class Core:
         """The configured endpoint that serves reads and watches instead; `None` if they go to the leader too."""
         self._forwarding_until = 0.0
         """Until this time, the client asks a follower to forward its requests, because the leader's address was unreachable."""
-        self._discovered_from: Optional[str] = None
+        self._discovered_from: str | None = None
         """The node that the client last asked for the addresses of the other nodes."""
 
-    def until(self, timeout: Optional[float]) -> float:
+    def until(self, timeout: float | None) -> float:
         """The deadline of a call that starts now. Without a `timeout`, the client's default timeout applies."""
         if timeout is not None:
             return self.now + timeout
@@ -195,12 +192,12 @@ class Core:
         """The recent peak of the time that the cluster takes for a request that does not wait."""
         return self._latency.seconds
 
-    def quick_target(self) -> Optional[str]:
+    def quick_target(self) -> str | None:
         """The node for a read that bypasses routing and the queue. `None` unless the client is settled, and its reads are idle and fast."""
         is_settled = (self._read_target or self._target == self._discovered_from) and not self.closed
         return (self._read_target or self._target) if is_settled and self.queues.reads.is_idle_and_fast() else None
 
-    def remaining(self, timeout: Optional[float], elapsed: float) -> Optional[float]:
+    def remaining(self, timeout: float | None, elapsed: float) -> float | None:
         """What is left of a call's timeout. The default timeout stays `None` if it is adaptive."""
         return None if timeout is None and self._adapts_timeout else (self.timeout if timeout is None else timeout) - elapsed
 
@@ -240,7 +237,7 @@ class Core:
         self.refuses_messages = True
         self.closed |= not self.unflushed
 
-    def end(self, timeout: Optional[float]) -> Flow[None]:
+    def end(self, timeout: float | None) -> Flow[None]:
         """Closes the client. The caller must then report the messages that remain in `unflushed`.
 
         The producers are flushed first, because they may require a lock. New requests are refused before the sessions close, so that
@@ -282,24 +279,24 @@ class Core:
             message = "could not close %d sessions; their locks stay held until their TTL expires: %s"
             logging.getLogger(__package__).warning(message, len(self.sessions), failures[0])
 
-    def call(
-        self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None, awaits_login: bool = False
+    def call[T](
+        self, build: Callable[[], Any], until: float, *expected: type[T], lane: Lane | None = None, awaits_login: bool = False
     ) -> Flow[T]:
         """Sends a request with retries and returns its response. `build` creates the request for each attempt."""
         answer, _ = yield from self.exchange(build, until, *expected, lane=lane, awaits_login=awaits_login)
         return answer
 
-    def exchange(
+    def exchange[T](
         self,
         build: Callable[[], Any],
         until: float,
         *expected: type[T],
-        lane: Optional[Lane] = None,
-        cancel: Optional[Signal] = None,
+        lane: Lane | None = None,
+        cancel: Signal | None = None,
         as_stream: bool = False,
         hold_seconds: float = 0.0,
         awaits_login: bool = False,
-        followers: Optional[Followers] = None,
+        followers: Followers | None = None,
     ) -> Flow[tuple[T, float]]:
         """Like `call`, but also returns the time at which the successful attempt was sent.
 
@@ -434,8 +431,8 @@ class Core:
                 yield Wait(until, done)
 
     def _prepare(
-        self, message: Any, lane: Optional[Lane], until: float, timeout: float, followers: Optional[Followers]
-    ) -> tuple[Sequence[Body], Lane, Optional[Ticket]]:
+        self, message: Any, lane: Lane | None, until: float, timeout: float, followers: Followers | None
+    ) -> tuple[Sequence[Body], Lane, Ticket | None]:
         """Encodes a request or a part of a batch. Also returns its lane, and a ticket if it must pass through a queue."""
         record, is_forwardable = type(message), self.now < self._forwarding_until
         if record is Part:
@@ -455,7 +452,7 @@ class Core:
             queue = self.queues.stale_reads if getattr(message, "consistency", 0) else self.queues.reads
         return (request,), DATA, Ticket(queue, 1, size, until, timeout, record not in READS)
 
-    def _wait_for_room(self, ticket: Ticket, message: Any, attempts: Attempts, began: float, cancel: Optional[Signal]) -> Flow[None]:
+    def _wait_for_room(self, ticket: Ticket, message: Any, attempts: Attempts, began: float, cancel: Signal | None) -> Flow[None]:
         """Waits until the queue admits the ticket. Raises if the call can no longer meet its deadline."""
         queue, woken = ticket.queue, Signal()
         queue.wait(ticket, woken.notify, self.now)
@@ -525,7 +522,7 @@ class Core:
         self._connect_latency.record(self.now, seconds)
         self._connect_seconds = min(2 * self._connect_latency.seconds, CONNECT_SECONDS_MAX)
 
-    def _confirm(self, subscription: Subscription, until: float, cancel: Optional[Signal]) -> Flow[Any]:
+    def _confirm(self, subscription: Subscription, until: float, cancel: Signal | None) -> Flow[Any]:
         """Waits for the first reply on a watch stream. Returns the subscription if the node accepted the stream, or else the error."""
         while (reply := subscription.peek()) is None and self.now < until:
             if self.closed or (cancel and cancel.was_notified):

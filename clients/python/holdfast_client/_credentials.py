@@ -6,13 +6,13 @@ import ipaddress
 import os
 import re
 import ssl
-from typing import NamedTuple, Optional, Union
+from typing import NamedTuple
 
 from ._codec import codec_of
 from ._platform import split_endpoint
 from .errors import Code
 
-Path = Union[None, str, "os.PathLike[str]"]
+Path = str | os.PathLike[str] | None
 
 PASSWORD = 1
 TOKEN = 2
@@ -35,13 +35,13 @@ class _Token(NamedTuple):
 class Credentials:
     """A client's TLS files and its password or token. Changed files are reloaded for new connections."""
 
-    def __init__(self, cacert: Path, cert: Path, key: Path, user: Optional[str], password: Optional[str], token: Optional[str]) -> None:
+    def __init__(self, cacert: Path, cert: Path, key: Path, user: str | None, password: str | None, token: str | None) -> None:
         """Missing arguments default to the same environment variables as in the CLI."""
         self._cacert = cacert or os.environ.get("HOLDFAST_CACERT") or None
         self._cert = cert or os.environ.get("HOLDFAST_CERT") or None
         self._key = key or os.environ.get("HOLDFAST_KEY") or None
         self._stamp: list[tuple[int, int, int]] = []
-        self._context: Optional[ssl.SSLContext] = None
+        self._context: ssl.SSLContext | None = None
         self._named = (user, password, token)
         self._login = _login(*self._named, reread=False)
         if (self._cert is None) != (self._key is None):
@@ -50,7 +50,7 @@ class Credentials:
             raise ValueError("cert and key require cacert, the CA certificate file that verifies the nodes")
         self.context()
 
-    def context(self) -> Optional[ssl.SSLContext]:
+    def context(self) -> ssl.SSLContext | None:
         """The TLS context for a new connection, or `None` if TLS is off."""
         if not self._cacert:
             return None
@@ -81,12 +81,12 @@ class Credentials:
             return b""
         try:
             self._login = _login(*self._named, reread=True)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # The secret file is being replaced or is a pipe. Keep the previous secret.
         return self._login
 
 
-def _login(user: Optional[str], password: Optional[str], token: Optional[str], *, reread: bool) -> bytes:
+def _login(user: str | None, password: str | None, token: str | None, *, reread: bool) -> bytes:
     if user is None and token is None:
         user = os.environ.get("HOLDFAST_USER") or None
         token = _first_line("HOLDFAST_TOKEN_FILE", reread) if user is None else None
@@ -100,7 +100,7 @@ def _login(user: Optional[str], password: Optional[str], token: Optional[str], *
     return _extension(PASSWORD, _Password(user, password))
 
 
-def _first_line(variable: str, reread: bool) -> Optional[str]:
+def _first_line(variable: str, reread: bool) -> str | None:
     path = os.environ.get(variable)
     if not path:
         return None
@@ -132,7 +132,7 @@ def _encoding_of(data: bytes) -> str:
     return "utf-8"
 
 
-def _extension(tag: int, fields: Union[_Password, _Token]) -> bytes:
+def _extension(tag: int, fields: _Password | _Token) -> bytes:
     data = bytearray()
     codec_of(type(fields)).write(data, fields)
     return tag.to_bytes(2, "little") + len(data).to_bytes(4, "little") + data
@@ -146,7 +146,7 @@ def _is_on_this_machine(address: str) -> bool:
         return host.lower() == "localhost"
 
 
-def code_of(problem: Optional[BaseException]) -> Code:
+def code_of(problem: BaseException | None) -> Code:
     """The error code for a failed connection: `UNAUTHENTICATED` if TLS failed, otherwise `UNAVAILABLE`."""
     if isinstance(problem, ssl.SSLError) and not isinstance(problem, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
         return Code.UNAUTHENTICATED

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Sequence
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from . import _messages as messages
 from ._calls import Stream
@@ -40,7 +40,7 @@ class Leader(NamedTuple):
 class LeadershipState(LockState):
     """The state of an election candidate. The leader holds the election's lock and publishes its value in the election key."""
 
-    def __init__(self, core: Core, name: bytes, value: Text, session: SessionState, wait: Optional[float]) -> None:
+    def __init__(self, core: Core, name: bytes, value: Text, session: SessionState, wait: float | None) -> None:
         super().__init__(core, Claim((name,)), session, session.ttl, wait)
         self._value = value
         self._revision = 0
@@ -51,7 +51,7 @@ class LeadershipState(LockState):
         self._resigned: set[object] = set()
         """The threads or tasks that resigned before the end of their `with` block."""
 
-    def enter(self, guard: Optional[Guard] = None) -> Flow[None]:
+    def enter(self, guard: Guard | None = None) -> Flow[None]:
         yield from super().enter(guard)
         self._resigned.discard(self._core.caller())
         try:
@@ -60,7 +60,7 @@ class LeadershipState(LockState):
             self.abandon_own()
             raise
 
-    def resign(self, timeout: Optional[float]) -> Flow[None]:
+    def resign(self, timeout: float | None) -> Flow[None]:
         self.held()
         self._resigned.add(self._user().owner)
         yield from self.release(timeout)
@@ -73,12 +73,12 @@ class LeadershipState(LockState):
         elif self._granted():
             yield from self.release(None)
 
-    def proclaim(self, value: Text, timeout: Optional[float]) -> Flow[int]:
+    def proclaim(self, value: Text, timeout: float | None) -> Flow[int]:
         name, session = self.names[0], self.holder()
         put: list[Operation] = [Require(holds(name, self.held())), Put(KEY_PREFIX + name, value, session.id)]
         return (yield from self._change(session, put, timeout))
 
-    def _release(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
+    def _release(self, session: SessionState, token: int, timeout: float | None) -> Flow[None]:
         # Delete the key before releasing the lock, so that the key cannot outlive the leadership.
         # After an error, the caller releases the lock in the background.
         yield from self._delete_key(session, token, timeout)
@@ -89,7 +89,7 @@ class LeadershipState(LockState):
         yield from quietly(self._delete_key(session, token, session.ttl))
         yield from super()._release_in_background(session, token)
 
-    def _delete_key(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
+    def _delete_key(self, session: SessionState, token: int, timeout: float | None) -> Flow[None]:
         """Deletes the election key if this candidate still leads, or if its lock was revoked but the key is unchanged."""
         name, key = self.names[0], KEY_PREFIX + self.names[0]
         try:
@@ -98,7 +98,7 @@ class LeadershipState(LockState):
             # This condition needs the permission to read the key, which a candidate may lack.
             yield from quietly(self._change(session, [Require(ModRevision(key) == self._revision), Delete(key)], timeout))
 
-    def _change(self, session: SessionState, change: Sequence[Operation], timeout: Optional[float]) -> Flow[int]:
+    def _change(self, session: SessionState, change: Sequence[Operation], timeout: float | None) -> Flow[int]:
         """Updates the election key. First waits for the previous update, so that the older update cannot overwrite this one."""
         until = self._core.until(timeout)
         while self._is_update_pending and self._core.now < until and session.state() is not State.LOST:
@@ -129,10 +129,10 @@ class LeadershipState(LockState):
         self._is_update_pending = True
 
 
-class LeaderStream(Stream[Optional[Leader]]):
+class LeaderStream(Stream[Leader | None]):
     """The successive leaders of an election, with `None` while there is no leader."""
 
-    def __init__(self, core: Core, timeout: Optional[float], name: Text) -> None:
+    def __init__(self, core: Core, timeout: float | None, name: Text) -> None:
         super().__init__(core, timeout)
         self._watch = messages.Watch(KEY_PREFIX + to_bytes(name), None, EventKind.ANY, False, False, False)
         self._events = self._begin()
@@ -158,7 +158,7 @@ class LeaderStream(Stream[Optional[Leader]]):
         return events
 
 
-def _leader(event: Event) -> Optional[Leader]:
+def _leader(event: Event) -> Leader | None:
     """Returns the new leader from a watch event on the election key, or `None` if the key was deleted or has no session."""
     if event.item is None or not 0 < event.item.end < TIMED:
         return None

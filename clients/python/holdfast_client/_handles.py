@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, Callable, Generic, Literal, Optional, TypeVar
+from typing import Any, Literal, Self
 
 from ._calls import Expected, Reads, Stream, Writes
 from ._codec import Text
@@ -28,14 +28,8 @@ from ._types import ChangePosition, Event, Keys, Record, lasting
 from ._watches import WatchStream
 from .errors import HoldfastError
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
-S = TypeVar("S")
-T = TypeVar("T")
-
-
-class Handle(Generic[S]):
+class Handle[S]:
     """The base class of the client's public objects. It pairs an object's state with the runner that does the object's I/O."""
 
     def __init__(self, runner: Any, state: S) -> None:
@@ -53,15 +47,15 @@ class ClientHandle(Handle[Writes]):
         self,
         endpoints: Endpoints = None,
         *,
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
         name: str = CLIENT_NAME,
-        cluster_id: Optional[int] = None,
+        cluster_id: int | None = None,
         cacert: Path = None,
         cert: Path = None,
         key: Path = None,
-        user: Optional[str] = None,
-        password: Optional[str] = None,
-        token: Optional[str] = None,
+        user: str | None = None,
+        password: str | None = None,
+        token: str | None = None,
         close_at_exit: bool = True,
         read_from: Literal["leader", "endpoints"] = "leader",
     ) -> None:
@@ -96,12 +90,12 @@ class ClientHandle(Handle[Writes]):
         if close_at_exit:
             RUNNERS.add(self._runner)
 
-    def _timeout_after(self, error: Optional[BaseException]) -> Optional[float]:
+    def _timeout_after(self, error: BaseException | None) -> float | None:
         """The timeout of the close that ends a `with` block. An interrupt or a cancellation must not wait for a producer's timeout."""
         return None if error is None or isinstance(error, Exception) else self._runner.core.close_timeout()
 
 
-class ItemsHandle(Handle[Stream[T]]):
+class ItemsHandle[T](Handle[Stream[T]]):
     """The properties of a paginated iterator."""
 
     @property
@@ -121,13 +115,13 @@ class WatcherHandle(ItemsHandle[Event]):
         weakref.finalize(self, state.close).atexit = False
 
     @property
-    def upto(self) -> Optional[ChangePosition]:
+    def upto(self) -> ChangePosition | None:
         """The position up to which all events were consumed. Pass it as `after` to `Client.watch` to resume, in any process.
 
         It is `None` while a mirror delivers its initial keys. If only some events of a revision were consumed, a
         resumed watch delivers those events again.
         """
-        upto: Optional[ChangePosition] = self._runner.call(self._state.upto)
+        upto: ChangePosition | None = self._runner.call(self._state.upto)
         return upto
 
 
@@ -206,7 +200,7 @@ class LogReaderHandle(Handle[ReaderState]):
 class OptimisticTxnHandle(Handle[OptimisticTxnState]):
     """The methods that buffer the writes of an optimistic transaction. They send no request."""
 
-    def put(self, key: Text, value: Text, *, ttl: Optional[float] = None) -> None:
+    def put(self, key: Text, value: Text, *, ttl: float | None = None) -> None:
         """Buffers a put until `commit`. With a `ttl` the key expires that many seconds after the commit; otherwise it is permanent."""
         self._state.write(key, value, encode_ttl(ttl))
 
@@ -214,7 +208,7 @@ class OptimisticTxnHandle(Handle[OptimisticTxnState]):
         """Buffers the deletion of a key until `commit`. The key does not have to exist."""
         self._state.write(key, None)
 
-    def append(self, prefix: Text, value: Text, *, ttl: Optional[float] = None) -> None:
+    def append(self, prefix: Text, value: Text, *, ttl: float | None = None) -> None:
         """Buffers a record until `commit`, which appends it like `Client.append`. The transaction's reads do not see it.
 
         A commit with a record is not resent after `OutcomeUnknown`, because that could append the record twice.
@@ -236,7 +230,7 @@ class PipelineHandle(Handle[PipelineState]):
         self._state.get(key)
         return self
 
-    def put(self, key: Text, value: Text, *, ttl: Optional[float] = None) -> Self:
+    def put(self, key: Text, value: Text, *, ttl: float | None = None) -> Self:
         """Adds a put, with an optional `ttl` in seconds. Its result is the revision of the write."""
         self._state.put(key, value, encode_ttl(ttl))
         return self
@@ -246,7 +240,7 @@ class PipelineHandle(Handle[PipelineState]):
         self._state.delete(keys)
         return self
 
-    def compare_and_set(self, key: Text, expected: Expected, value: Optional[Text]) -> Self:
+    def compare_and_set(self, key: Text, expected: Expected, value: Text | None) -> Self:
         """Adds a compare-and-set. Its result is a `Compared`, which is truthy if the key matched `expected`."""
         self._state.compare_and_set(key, expected, value)
         return self
@@ -256,7 +250,7 @@ class PipelineHandle(Handle[PipelineState]):
         self._state.add(key, amount)
         return self
 
-    def append(self, prefix: Text, value: Text, *, ttl: Optional[float] = None) -> Self:
+    def append(self, prefix: Text, value: Text, *, ttl: float | None = None) -> Self:
         """Adds the append of a record. Its result is the position, which need not follow the order of the calls."""
         self._state.append(prefix, value, encode_ttl(ttl))
         return self
@@ -323,17 +317,17 @@ class LockHandle(Handle[LockState]):
         return self._state.held()
 
 
-def encode_ttl(ttl: Optional[float]) -> int:
+def encode_ttl(ttl: float | None) -> int:
     return 0 if ttl is None else lasting(ttl)
 
 
-def keep_original_error(error: Optional[BaseException]) -> AbstractContextManager[object]:
+def keep_original_error(error: BaseException | None) -> AbstractContextManager[object]:
     """Returns a context that suppresses client errors if `error` is set, so that cleanup cannot mask a `with` block's exception."""
     return suppress(HoldfastError) if error else nullcontext()
 
 
 @contextmanager
-def log_if_masked(error: Optional[BaseException]) -> Iterator[None]:
+def log_if_masked(error: BaseException | None) -> Iterator[None]:
     """Like `keep_original_error`, but logs the suppressed error."""
     try:
         yield

@@ -6,7 +6,8 @@ A decoder returns `None` for any body that it does not recognize, so that the de
 from __future__ import annotations
 
 import struct
-from typing import Any, Callable, Optional
+from collections.abc import Callable
+from typing import Any
 
 from ._codec import to_bytes
 from ._messages import Get, GetAt, Got, Put, PutDone, kind_of
@@ -42,8 +43,8 @@ def _encode_put(put: Put) -> bytes:
     return b"".join((_PUT.pack(*origin, len(key)), key, _LENGTH.pack(len(value)), value))
 
 
-def _decode_got(data: bytes, start: int, end: int) -> Optional[Got]:
-    got: Optional[Got] = None
+def _decode_got(data: bytes, start: int, end: int) -> Got | None:
+    got: Got | None = None
     value_start = start + _GOT.size
     if value_start <= end:
         revision, is_present, created, modified, version, life, length = _GOT.unpack_from(data, start)
@@ -56,7 +57,7 @@ def _decode_got(data: bytes, start: int, end: int) -> Optional[Got]:
     return got
 
 
-def _decode_put_done(data: bytes, start: int, end: int) -> Optional[PutDone]:
+def _decode_put_done(data: bytes, start: int, end: int) -> PutDone | None:
     return new_record(PutDone, _PUT_DONE.unpack_from(data, start)) if start + _PUT_DONE.size == end else None
 
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from typing import Callable, Optional
+from collections.abc import Callable, Sequence
 
 from ._login_grace import LoginGrace
 
@@ -34,10 +33,10 @@ class Link:
 
     def __init__(
         self,
-        on_silence: Optional[Callable[[], object]] = None,
+        on_silence: Callable[[], object] | None = None,
         is_only_endpoint: bool = False,
         is_name: bool = False,
-        login_grace: Optional[LoginGrace] = None,
+        login_grace: LoginGrace | None = None,
     ) -> None:
         self.login_grace = login_grace or LoginGrace()
         """Shared by all links of a client."""
@@ -48,7 +47,7 @@ class Link:
         """Called repeatedly while the node does not answer a ping or a handshake."""
         self.round_trip = Latency()
         """The round-trip time of handshakes and pings. A ping that has timed out counts as a sample."""
-        self.node: Optional[int] = None
+        self.node: int | None = None
         self.was_leader = False
         """Whether the node was the leader at its last handshake."""
         self.bypassed_at = float("-inf")

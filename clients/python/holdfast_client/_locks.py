@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Callable, Optional
+from collections.abc import Callable
 
 from . import _messages as messages
 from ._calls import Stream
@@ -31,7 +31,7 @@ class Hold(Request):
         self.owner = owner
         """The thread or task that started the acquire."""
         self.process = current_process()
-        self.session: Optional[SessionState] = None
+        self.session: SessionState | None = None
         self.turn = Signal()
         """Wakes the thread or task when the previous user of the lock object has finished, or when it is the next waiter to admit."""
         self.is_releasing = False
@@ -49,7 +49,7 @@ class LockState:
     Threads and tasks that share the object use it one at a time, in order of arrival. Every use ends with a call to `_finish`.
     """
 
-    def __init__(self, core: Core, claim: Claim, session: Optional[SessionState], ttl: float, wait: Optional[float]) -> None:
+    def __init__(self, core: Core, claim: Claim, session: SessionState | None, ttl: float, wait: float | None) -> None:
         self.names = claim.names
         self.session = session
         self._core = core
@@ -61,7 +61,7 @@ class LockState:
         self._holds: OrderedDict[Hold, None] = OrderedDict()
         """The thread or task that currently uses this lock object, followed by those waiting to use it."""
 
-    def acquire(self, wait: Optional[float]) -> Flow[bool]:
+    def acquire(self, wait: float | None) -> Flow[bool]:
         if wait is None:
             # A caller that passes no timeout may ignore the result. If the lock object's default timeout expires, raise an
             # exception instead of returning False.
@@ -69,7 +69,7 @@ class LockState:
             return True
         return (yield from self._acquire(Hold(self._core.caller()), wait))
 
-    def enter(self, guard: Optional[Guard] = None) -> Flow[None]:
+    def enter(self, guard: Guard | None = None) -> Flow[None]:
         """Acquires the locks or raises `LockNotAcquired`."""
         hold = Hold(self._core.caller())
         if not (yield from self._acquire(hold, float("inf") if self._wait is None else self._wait)):
@@ -78,7 +78,7 @@ class LockState:
         if guard:
             self._core.guards[hold] = guard(lambda: self._abandon(hold))
 
-    def release(self, timeout: Optional[float]) -> Flow[None]:
+    def release(self, timeout: float | None) -> Flow[None]:
         """Releases the locks. When the call completes, other clients can acquire them.
 
         An error means that the locks were lost earlier, or that they may stay held for a while.
@@ -126,7 +126,7 @@ class LockState:
     def _user(self) -> Hold:
         return next(iter(self._holds))
 
-    def _granted(self) -> Optional[Hold]:
+    def _granted(self) -> Hold | None:
         hold = next(iter(self._holds), None)
         return hold if hold and hold.token is not None and not hold.is_releasing else None
 
@@ -200,7 +200,7 @@ class LockState:
         if hold.token is not None:
             yield from self._release_in_background(session, hold.token)
 
-    def _release(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
+    def _release(self, session: SessionState, token: int, timeout: float | None) -> Flow[None]:
         yield from session.release(self.names[0], token, timeout)
 
     def _release_in_background(self, session: SessionState, token: int) -> Flow[None]:
@@ -216,7 +216,7 @@ class LockState:
 class LocksStream(Stream[LockStatus]):
     """The locks whose names are in a range."""
 
-    def __init__(self, core: Core, timeout: Optional[float], keys: Keys) -> None:
+    def __init__(self, core: Core, timeout: float | None, keys: Keys) -> None:
         super().__init__(core, timeout)
         self._left = range_of(keys)
         self._more = True

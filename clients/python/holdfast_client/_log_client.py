@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union
+from typing import Any, Self
 
 from ._codec import Text, to_bytes
 from ._core import immediately, then
@@ -18,18 +18,13 @@ from ._producers import ProducerState
 from ._threads import Runner
 from ._transactions import Condition, Operation
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-M = TypeVar("M", bound=Text)
-
 
 class Receipt(ReceiptHandle):
     """The pending result of `Producer.send`. The message is sent whether or not the application keeps its receipt."""
 
     _runner: Runner
 
-    def wait(self, *, timeout: Optional[float] = None) -> int:
+    def wait(self, *, timeout: float | None = None) -> int:
         """Waits until the message is stored, and returns its position. Raises the producer's error if the producer failed first.
 
         Raises `OutcomeUnknown` after `timeout` seconds (default: no limit). The producer then keeps sending the message.
@@ -51,7 +46,7 @@ class Producer(ProducerHandle):
 
     _runner: Runner
 
-    def resume(self, messages: Iterable[M]) -> Iterator[M]:
+    def resume[M: Text](self, messages: Iterable[M]) -> Iterator[M]:
         """Skips the first `resumed_count` of `messages`, and returns an iterator over the rest. Call it before the first `send`.
 
         Raises `ConditionFailed` if the input is shorter, or if the skipped messages differ from those that were stored under this
@@ -63,7 +58,7 @@ class Producer(ProducerHandle):
         self._runner.call(lambda: self._state.finish_resume(skipped))
         return rest
 
-    def send(self, message: Text, *, timeout: Optional[float] = None) -> Receipt:
+    def send(self, message: Text, *, timeout: float | None = None) -> Receipt:
         """Queues a message, and returns its `Receipt`. Waits only while the queue is full, at about 2 MiB.
 
         Raises `Unavailable` if there is no room within `timeout` seconds (default: no limit), and `HoldfastError` with the code
@@ -72,21 +67,21 @@ class Producer(ProducerHandle):
         sending = self._state.send(to_bytes(message), timeout)
         return self._runner.run(then(sending, lambda place: self._receipt(self._runner, self._state, *place)))
 
-    def flush(self, *, timeout: Optional[float] = None) -> None:
+    def flush(self, *, timeout: float | None = None) -> None:
         """Waits until the messages of all earlier calls are stored. Raises the producer's error if it has failed.
 
         Raises `OutcomeUnknown` after `timeout` seconds (default: no limit). The producer then keeps sending the messages.
         """
         return self._runner.run(self._state.flush(timeout))
 
-    def close(self, *, timeout: Optional[float] = None) -> None:
+    def close(self, *, timeout: float | None = None) -> None:
         """Refuses further messages, and flushes the queued ones like `flush`."""
         return self._runner.run(self._state.close(timeout))
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if error is None or isinstance(error, Exception):
             with keep_original_error(error):
                 self._runner.run(self._state.close(None, can_raise=error is None))
@@ -103,7 +98,7 @@ class LogReader(LogReaderHandle):
 
     _runner: Runner
 
-    def next(self, *, timeout: Optional[float] = None) -> list[Message]:
+    def next(self, *, timeout: float | None = None) -> list[Message]:
         """Returns the next stored messages within the reader's limits, or waits up to `timeout` seconds (default: forever) for new ones.
 
         An empty list means that the timeout expired. Raises `HoldfastError` if the reader is closed.
@@ -129,7 +124,7 @@ class LogReader(LogReaderHandle):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
 
@@ -146,8 +141,8 @@ class Consumer(LogReader):
         self,
         operations: Iterable[Operation] = (),
         *,
-        appends: Optional[Mapping[Any, Iterable[Text]]] = None,
-        timeout: Optional[float] = None,
+        appends: Mapping[Any, Iterable[Text]] | None = None,
+        timeout: float | None = None,
     ) -> None:
         """Stores `position`, applies `operations` and appends to other logs, all atomically and exactly once.
 
@@ -176,9 +171,7 @@ class Log(LogHandle):
 
     _runner: Runner
 
-    def append(
-        self, message: Text, *, after: Optional[int] = None, operations: Iterable[Operation] = (), timeout: Optional[float] = None
-    ) -> int:
+    def append(self, message: Text, *, after: int | None = None, operations: Iterable[Operation] = (), timeout: float | None = None) -> int:
         """Appends a message, and returns its position. Concurrent appends have no order; use a `producer` for that.
 
         With `after`, raises `ConditionFailed` unless that is the position of the log's last message, or is 0 and the log never had
@@ -191,9 +184,9 @@ class Log(LogHandle):
         self,
         messages: Iterable[Text],
         *,
-        after: Optional[int] = None,
+        after: int | None = None,
         operations: Iterable[Operation] = (),
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> range:
         """Appends all `messages` or none, like `append`, and returns their consecutive positions.
 
@@ -201,7 +194,7 @@ class Log(LogHandle):
         """
         return self._runner.run(self._state.append(messages, after, operations, timeout))
 
-    def producer(self, name: Optional[Text] = None, *, require: Iterable[Condition] = (), timeout: Optional[float] = None) -> Producer:
+    def producer(self, name: Text | None = None, *, require: Iterable[Condition] = (), timeout: float | None = None) -> Producer:
         """Opens a `Producer`. With a `name`, it fences the previous producer of that name, and can `resume` its input.
 
         Each batch is stored only if all conditions in `require` are true, such as `holds(lock.name, lock.token)`. `timeout` limits
@@ -217,7 +210,7 @@ class Log(LogHandle):
         *,
         messages_max: int = MESSAGES_MAX,
         bytes_max: int = BYTES_MAX,
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> LogReader:
         """Returns a `LogReader` that starts at a position, a `datetime`, `"beginning"` or `"end"`. A missing log reads as empty.
 
@@ -237,7 +230,7 @@ class Log(LogHandle):
         self._runner.run(state.fix_end())
 
     def consumer(
-        self, name: Text, *, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX, timeout: Optional[float] = None
+        self, name: Text, *, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX, timeout: float | None = None
     ) -> Consumer:
         """Opens a `Consumer` at its committed position, and fences the previous consumer of that name.
 
@@ -246,42 +239,40 @@ class Log(LogHandle):
         opening = ConsumerState.open(self._runner.core, self.name, name, messages_max, bytes_max, timeout)
         return self._runner.run(then(opening, lambda state: self._consumer(self._runner, state)))
 
-    def status(self, *, timeout: Optional[float] = None) -> Optional[LogStatus]:
+    def status(self, *, timeout: float | None = None) -> LogStatus | None:
         """Returns the extent, retention and consumers of the log, or `None` if it does not exist."""
         return self._runner.run(self._state.status(timeout))
 
-    def producers(self, *, timeout: Optional[float] = None) -> list[ProducerStatus]:
+    def producers(self, *, timeout: float | None = None) -> list[ProducerStatus]:
         """Returns the name and the count of each named producer, sorted by name. Fences none of them."""
         return self._runner.run(self._state.producers(timeout))
 
-    def trim(self, before: int, *, timeout: Optional[float] = None) -> None:
+    def trim(self, before: int, *, timeout: float | None = None) -> None:
         """Discards the messages below the position `before`."""
         return self._runner.run(self._state.apply(Trim(before), timeout))
 
-    def retain(
-        self, *, age: Union[float, None, Keep] = KEEP, size_bytes: Union[int, None, Keep] = KEEP, timeout: Optional[float] = None
-    ) -> None:
+    def retain(self, *, age: float | None | Keep = KEEP, size_bytes: int | None | Keep = KEEP, timeout: float | None = None) -> None:
         """Sets one or both retention limits, and applies them. An omitted limit is kept, and `None` removes a limit.
 
         The cluster discards whole batches, oldest first, once they are `age` seconds old or the log exceeds `size_bytes`.
         """
         return self._runner.run(self._state.retain(age, size_bytes, timeout))
 
-    def delete(self, *, timeout: Optional[float] = None) -> None:
+    def delete(self, *, timeout: float | None = None) -> None:
         """Deletes the log with its messages, retention, producers and consumers, if it exists.
 
         A consumer with unread messages gets `MessagesMissed`, even if the log is created again.
         """
         return self._runner.run(self._state.apply(DeleteLog(), timeout))
 
-    def move_consumer(self, name: Text, to: LogStart, *, timeout: Optional[float] = None) -> None:
+    def move_consumer(self, name: Text, to: LogStart, *, timeout: float | None = None) -> None:
         """Moves a consumer to a position, a `datetime`, `"beginning"` or `"end"`, and fences it if it is running."""
         return self._runner.run(self._state.move_consumer(name, to, timeout))
 
-    def forget_consumer(self, name: Text, *, timeout: Optional[float] = None) -> None:
+    def forget_consumer(self, name: Text, *, timeout: float | None = None) -> None:
         """Deletes a consumer's stored position, if it exists, and fences the consumer if it is running."""
         return self._runner.run(self._state.apply(ForgetCursor(CursorKind.CONSUMER, name), timeout))
 
-    def forget_producer(self, name: Text, *, timeout: Optional[float] = None) -> None:
+    def forget_producer(self, name: Text, *, timeout: float | None = None) -> None:
         """Deletes a named producer's stored count, if it exists, and fences the producer if it is running."""
         return self._runner.run(self._state.apply(ForgetCursor(CursorKind.PRODUCER, name), timeout))

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from typing import Optional, Union
 
 from ._codec import Malformed, Text, to_bytes
 from ._core import Core
@@ -65,10 +64,10 @@ class Fetch:
 class ReaderState:
     """The position and the buffer of a reader."""
 
-    _error: Optional[HoldfastError]
+    _error: HoldfastError | None
     """The failure of a request, until a caller takes it."""
 
-    def __init__(self, core: Core, log: bytes, start: ReadStart, messages_max: int, bytes_max: int, timeout: Optional[float]) -> None:
+    def __init__(self, core: Core, log: bytes, start: ReadStart, messages_max: int, bytes_max: int, timeout: float | None) -> None:
         check_limits(messages_max, bytes_max)
         self._core = core
         self._log = log
@@ -82,7 +81,7 @@ class ReaderState:
         """The number of batches in the last page."""
         self._fetches: dict[bool, Fetch] = {}
         """The last ordinary read (`False`) and the last long poll (`True`)."""
-        self._failure: Optional[HoldfastError] = None
+        self._failure: HoldfastError | None = None
         """The error that all later calls raise: a consumer was fenced, or its commit has failed."""
         self._changed = Signal()
         self._closed = Signal()
@@ -109,7 +108,7 @@ class ReaderState:
         fetch.is_awaited = True
         self._core.end_reads[fetch.done] = None
 
-    def next(self, wait: Optional[float]) -> Flow[list[Message]]:
+    def next(self, wait: float | None) -> Flow[list[Message]]:
         """Returns the next messages, or none if `wait` seconds pass without a new one."""
         yield from self._wait(float("inf") if wait is None else self._core.now + wait)
         self._check_open()
@@ -247,7 +246,7 @@ class ReaderState:
         # Only the first attempt is a long poll. A retry that waited again at another node would exceed the deadline.
         attempts, retry = iter([self._request(fetch.read._replace(wait=fetch.wait))]), self._request(fetch.read)
         lane, hold = (Lane.WATCH, WAIT_SECONDS) if fetch.wait else (None, 0.0)
-        answer: Union[None, LogPage, HoldfastError] = None
+        answer: None | LogPage | HoldfastError = None
         try:
             self._check_open()
             until = self._core.until(self._timeout)
@@ -268,7 +267,7 @@ class ReaderState:
             self._error = answer
         self._changed.notify()
 
-    def _request(self, read: LogRead) -> Union[LogRead, LogConsume]:
+    def _request(self, read: LogRead) -> LogRead | LogConsume:
         return read
 
     def _end(self, error: HoldfastError) -> None:
@@ -289,7 +288,7 @@ class ConsumerState(ReaderState):
     """A reader whose position the cluster stores in a cursor."""
 
     def __init__(
-        self, core: Core, log: bytes, name: bytes, opened: LogWritten, messages_max: int, bytes_max: int, timeout: Optional[float]
+        self, core: Core, log: bytes, name: bytes, opened: LogWritten, messages_max: int, bytes_max: int, timeout: float | None
     ) -> None:
         super().__init__(core, log, AtPosition(opened.number), messages_max, bytes_max, timeout)
         self._name = name
@@ -299,20 +298,20 @@ class ConsumerState(ReaderState):
         self._is_committing = False
 
     @classmethod
-    def open(cls, core: Core, log: bytes, name: Text, messages_max: int, bytes_max: int, timeout: Optional[float]) -> Flow[ConsumerState]:
+    def open(cls, core: Core, log: bytes, name: Text, messages_max: int, bytes_max: int, timeout: float | None) -> Flow[ConsumerState]:
         check_limits(messages_max, bytes_max)  # Invalid limits must raise before the open fences the previous consumer.
         cursor = to_bytes(name)
         write = LogWrite(NO_SESSION, (), [LogOperation(log, OpenCursor(CursorKind.CONSUMER, cursor))])
         opened = yield from core.call(lambda: write, core.until(timeout), LogWritten)
         return cls(core, log, cursor, opened, messages_max, bytes_max, timeout)
 
-    def commit(self, operations: Iterable[Operation], appends: Mapping[Text, Iterable[Text]], timeout: Optional[float]) -> Flow[None]:
+    def commit(self, operations: Iterable[Operation], appends: Mapping[Text, Iterable[Text]], timeout: float | None) -> Flow[None]:
         # Iterate before the call starts, because the application's generator must not run inside the client.
         batches = {log: list_of_messages(values) for log, values in appends.items()}
         actions = [LogOperation(log, AppendBatch(None, encode_batch(values))) for log, values in batches.items() if values]
         return self._commit(key_operations(operations), actions, timeout)
 
-    def _commit(self, operations: list[Operation], appends: list[LogOperation], timeout: Optional[float]) -> Flow[None]:
+    def _commit(self, operations: list[Operation], appends: list[LogOperation], timeout: float | None) -> Flow[None]:
         self._check_usable()
         self._check_open()
         if self._is_committing:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 from enum import IntEnum
-from typing import Annotated, Literal, NamedTuple, Optional, Union
+from typing import Annotated, Literal, NamedTuple
 
 from ._codec import Codec, Text, list_of, one_of, record_of, u32, u64
 from ._types import POSITION_MAX
@@ -88,7 +88,7 @@ class Fingerprint(NamedTuple):
 class StoredProducer(NamedTuple):
     name: bytes
     progress: u64
-    fingerprint: Optional[Fingerprint]
+    fingerprint: Fingerprint | None
 
 
 class StoredBatch(NamedTuple):
@@ -115,9 +115,9 @@ class AtEnd(NamedTuple):
     pass
 
 
-ReadStart = Union[AtBeginning, AtPosition, AtTime, AtEnd]
+ReadStart = AtBeginning | AtPosition | AtTime | AtEnd
 
-LogStart = Union[int, datetime, Literal["beginning", "end"]]
+LogStart = int | datetime | Literal["beginning", "end"]
 """A place in a log: a position, the first message at or after a time, the oldest retained message, or after the last message."""
 
 
@@ -145,7 +145,7 @@ class CursorKind(IntEnum):
 
 
 class AppendBatch(NamedTuple):
-    last: Optional[u64]
+    last: u64 | None
     batch: bytes
 
 
@@ -190,11 +190,11 @@ class SaveFingerprint(NamedTuple):
 class Limit(NamedTuple):
     """Changes the retention. `None` keeps a limit, and 0 removes it."""
 
-    age_ms: Optional[u64]
-    size_bytes: Optional[u64]
+    age_ms: u64 | None
+    size_bytes: u64 | None
 
 
-LogAction = Union[AppendBatch, OpenCursor, AdvanceCursor, MoveConsumer, ForgetCursor, Trim, DeleteLog, SaveFingerprint, Limit]
+LogAction = AppendBatch | OpenCursor | AdvanceCursor | MoveConsumer | ForgetCursor | Trim | DeleteLog | SaveFingerprint | Limit
 _ACTIONS = one_of(
     {
         0: AppendBatch,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import Optional
 
 from ._messages import Error
 from .errors import Code
@@ -23,7 +22,7 @@ class LoginGrace:
 
     def __init__(self) -> None:
         self._had_jwt = False
-        self._refused_at: Optional[float] = None
+        self._refused_at: float | None = None
         """When a node first refused a handshake after the last accepted login."""
 
     def accept(self, login: bytes) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import Enum
-from typing import Final, Optional, Union
+from typing import Final
 
 from ._calls import Writes, check_deletes
 from ._codec import Text, to_bytes
@@ -49,23 +49,21 @@ class LogState:
         self._core = core
         self._writes = writes
 
-    def append(
-        self, values: Iterable[Text], after: Optional[int], operations: Iterable[Operation], timeout: Optional[float]
-    ) -> Flow[range]:
+    def append(self, values: Iterable[Text], after: int | None, operations: Iterable[Operation], timeout: float | None) -> Flow[range]:
         # Iterate before the call starts, because the application's generator must not run inside the client.
         batch = list_of_messages(values)
         check(bool(batch), "append_batch needs at least one message")
         write = self._write(AppendBatch(after, encode_batch(batch)), key_operations(operations), timeout)
         return then(write, lambda written: range(written.number, written.number + len(batch)))
 
-    def status(self, timeout: Optional[float]) -> Flow[Optional[LogStatus]]:
+    def status(self, timeout: float | None) -> Flow[LogStatus | None]:
         return next(iter((yield from list_logs(self._core, self.name, timeout))), None)
 
-    def producers(self, timeout: Optional[float]) -> Flow[list[ProducerStatus]]:
+    def producers(self, timeout: float | None) -> Flow[list[ProducerStatus]]:
         stored = yield from list_producers(self._core, self.name, KeyRange.all(), timeout)
         return [ProducerStatus(producer.name, producer.progress) for producer in stored]
 
-    def retain(self, age: Union[float, None, Keep], size_bytes: Union[int, None, Keep], timeout: Optional[float]) -> Flow[None]:
+    def retain(self, age: float | None | Keep, size_bytes: int | None | Keep, timeout: float | None) -> Flow[None]:
         check(age is not KEEP or size_bytes is not KEEP, "retain needs age or size_bytes; pass None to remove a limit")
         # The protocol's 0 means no limit, which is the opposite of what a caller who passes 0 expects.
         if age is not KEEP and age is not None:
@@ -76,7 +74,7 @@ class LogState:
             Limit(None if age is KEEP else round((age or 0) * 1000), None if size_bytes is KEEP else size_bytes or 0), timeout
         )
 
-    def move_consumer(self, name: Text, to: LogStart, timeout: Optional[float]) -> Flow[None]:
+    def move_consumer(self, name: Text, to: LogStart, timeout: float | None) -> Flow[None]:
         start = read_start_of(to)
         if isinstance(start, AtTime):
             read = LogRead(self.name, 0, start, False)
@@ -85,17 +83,17 @@ class LogState:
         position = start.position if isinstance(start, AtPosition) else POSITION_MAX if isinstance(start, AtEnd) else 0
         yield from self.apply(MoveConsumer(name, position), timeout)
 
-    def apply(self, action: LogAction, timeout: Optional[float]) -> Flow[None]:
+    def apply(self, action: LogAction, timeout: float | None) -> Flow[None]:
         yield from self._write(action, (), timeout)
 
-    def _write(self, action: LogAction, operations: Sequence[Operation], timeout: Optional[float]) -> Flow[LogWritten]:
+    def _write(self, action: LogAction, operations: Sequence[Operation], timeout: float | None) -> Flow[LogWritten]:
         return self._writes.write(lambda origin: LogWrite(origin, operations, [LogOperation(self.name, action)]), timeout, LogWritten)
 
 
-def list_logs(core: Core, names: Keys, timeout: Optional[float]) -> Flow[list[LogStatus]]:
+def list_logs(core: Core, names: Keys, timeout: float | None) -> Flow[list[LogStatus]]:
     logs: list[LogStatus] = []
     unread = range_of(names)
-    expected: tuple[type[Union[LogDescriptions, LogStatuses]], ...] = (LogDescriptions, LogStatuses)
+    expected: tuple[type[LogDescriptions | LogStatuses], ...] = (LogDescriptions, LogStatuses)
     while True:
         page = yield from core.call(lambda: LogList(unread), core.until(timeout), *expected)  # noqa: B023 (called in this iteration)
         logs += page.logs
@@ -104,7 +102,7 @@ def list_logs(core: Core, names: Keys, timeout: Optional[float]) -> Flow[list[Lo
         unread = unread.after(page.logs[-1].name)
 
 
-def list_producers(core: Core, log: bytes, names: KeyRange, timeout: Optional[float]) -> Flow[list[StoredProducer]]:
+def list_producers(core: Core, log: bytes, names: KeyRange, timeout: float | None) -> Flow[list[StoredProducer]]:
     producers: list[StoredProducer] = []
     while True:
         page = yield from core.call(lambda: LogProducers(log, names), core.until(timeout), LogProducerList)  # noqa: B023 (as above)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import Annotated, Any, Callable, NamedTuple, Optional, TypeVar, Union
+from typing import Annotated, Any, NamedTuple
 
 from . import _types
 from ._codec import Text, number_extension, u8, u16, u32, u64, u128
@@ -12,15 +12,13 @@ from ._log_types import Limit, LogOperation, LogStatus, LogStatusV10, ReadStart,
 from ._transactions import Operation, Result, compares_counter
 from ._types import ChangePosition, Consistency, ConsumerOffset, EventKind, Item, Items, KeyChange, KeyRange, Keys
 
-M = TypeVar("M", bound=type)
-
 KINDS: dict[int, type] = {}
 """The message classes by kind number."""
 
 _NUMBERS: dict[type, tuple[int, int]] = {}
 
 
-def _message(kind: int, since: int = 1) -> Callable[[M], M]:
+def _message[M: type](kind: int, since: int = 1) -> Callable[[M], M]:
     def register(message: M) -> M:
         KINDS[kind] = message
         _NUMBERS[message] = kind, since
@@ -108,7 +106,7 @@ class ChangedAt(NamedTuple):
     revision: u64
 
 
-Expect = Union[Absent, HasValue, ChangedAt]
+Expect = Absent | HasValue | ChangedAt
 
 
 # Requests.
@@ -118,7 +116,7 @@ Expect = Union[Absent, HasValue, ChangedAt]
 class Hello(NamedTuple):
     version_min: u16
     version_max: u16
-    cluster_id: Optional[u128]
+    cluster_id: u128 | None
     client: str
 
 
@@ -146,7 +144,7 @@ class ChangeMembers(NamedTuple):
 
 @_message(0x06)
 class Transfer(NamedTuple):
-    node: Optional[u64]
+    node: u64 | None
 
 
 @_message(0x07, since=3)
@@ -178,7 +176,7 @@ class CompareAndSet(NamedTuple):
     origin: Origin
     key: Text
     expect: Expect
-    value: Optional[Text]
+    value: Text | None
 
 
 @_message(0x14, since=3)
@@ -253,7 +251,7 @@ class History(NamedTuple):
 @_message(0x26, since=3)
 class Watch(NamedTuple):
     keys: Keys
-    after: Optional[ChangePosition]
+    after: ChangePosition | None
     kind: EventKind
     previous: bool
     keys_only: bool
@@ -374,7 +372,7 @@ class Welcome(NamedTuple):
     version: u16
     cluster_id: u128
     node: u64
-    leader: Optional[Leader]
+    leader: Leader | None
     key_bytes_max: u32
     value_bytes_max: u32
     inflight_requests_max: u32
@@ -402,7 +400,7 @@ class NodeStatus(NamedTuple):
     version: str
     role: Role
     term: u64
-    leader: Optional[Leader]
+    leader: Leader | None
     commit_index: u64
     applied_index: u64
     last_index: u64
@@ -516,7 +514,7 @@ class PlaceKept(NamedTuple):
 @_message(0xA0)
 class Got(NamedTuple):
     revision: u64
-    item: Optional[Item]
+    item: Item | None
 
 
 @_message(0xA1)
@@ -607,7 +605,7 @@ class LockReply(NamedTuple):
     """The result of `Client.lock_state`. `holder` is `None` if the lock is not held."""
 
     revision: u64
-    holder: Optional[LockHolder]
+    holder: LockHolder | None
     waiters: u32
     """The number of queued acquire requests."""
 
@@ -688,6 +686,6 @@ class Error(NamedTuple):
     code: u16
     certainty: Certainty
     message: str
-    leader: Optional[Leader] = None
-    retry_after_ms: Optional[u32] = None
-    last_position: Annotated[Optional[int], number_extension(1)] = None
+    leader: Leader | None = None
+    retry_after_ms: u32 | None = None
+    last_position: Annotated[int | None, number_extension(1)] = None

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Optional, TypeVar
-
 from . import _messages as messages
 from ._calls import RangeStream, Writes
 from ._codec import Text, to_bytes
@@ -13,8 +11,6 @@ from ._steps import Flow, Wait
 from ._transactions import Append, Condition, Delete, ModRevision, Operation, Put, Require, appends
 from ._types import EVERYTHING, Consistency, Keys, Order, range_of
 from .errors import Code, Compacted, ConditionFailed, HoldfastError, error_of
-
-T = TypeVar("T")
 
 
 class OptimisticTxnState:
@@ -29,11 +25,11 @@ class OptimisticTxnState:
     _is_invalidated: bool
     """Whether a failed read discarded the buffered writes. If so, the next commit fails, because the transaction may be incomplete."""
 
-    def __init__(self, core: Core, writes: Writes, timeout: Optional[float]) -> None:
+    def __init__(self, core: Core, writes: Writes, timeout: float | None) -> None:
         self._core = core
         self._writes = writes
         self._timeout = timeout
-        self._until: Optional[float] = None
+        self._until: float | None = None
         """The deadline for retrying conflicts; `None` before the first read."""
         self._tries = 0
         self._retry_operations: list[Operation] = []
@@ -42,7 +38,7 @@ class OptimisticTxnState:
         """Whether an earlier commit attempt with `_retry_operations` may have taken effect."""
         self._begin()
 
-    def get(self, key: Text) -> Flow[Optional[bytes]]:
+    def get(self, key: Text) -> Flow[bytes | None]:
         self._retry_operations = []
         key = to_bytes(key)
         if key in self._written:
@@ -67,11 +63,11 @@ class OptimisticTxnState:
         self._read(ModRevision(keys) < self._revision + 1)
         for key, item in stream.ready:
             self._read(ModRevision(key) == item.mod_revision)
-        found: dict[bytes, Optional[bytes]] = {key: item.value for key, item in stream.ready}
+        found: dict[bytes, bytes | None] = {key: item.value for key, item in stream.ready}
         found.update((key, self._value_written(key)) for key in self._written if keys.contains(key))
         return {key: value for key, value in sorted(found.items()) if value is not None}
 
-    def write(self, key: Text, value: Optional[Text], life: int = 0) -> None:
+    def write(self, key: Text, value: Text | None, life: int = 0) -> None:
         """Buffers a put, or a delete if `value` is `None`."""
         self._retry_operations = []
         key = to_bytes(key)
@@ -122,7 +118,7 @@ class OptimisticTxnState:
             raise
         return True
 
-    def _checked(self, read: Flow[T]) -> Flow[T]:
+    def _checked[T](self, read: Flow[T]) -> Flow[T]:
         """Runs a read. If the read fails, discards any buffered writes, so that a restarted transaction does not see them."""
         try:
             return (yield from read)
@@ -133,7 +129,7 @@ class OptimisticTxnState:
                 self._is_invalidated = True
             raise
 
-    def _value_written(self, key: bytes) -> Optional[bytes]:
+    def _value_written(self, key: bytes) -> bytes | None:
         write = self._written[key]
         return to_bytes(write.value) if isinstance(write, Put) else None
 

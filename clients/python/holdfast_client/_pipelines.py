@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
-from typing import Any, Callable, NamedTuple, Optional, cast
+from typing import Any, NamedTuple, cast
 
 from . import _messages as messages
 from ._batches import Part
@@ -28,7 +28,7 @@ class Snapshot(NamedTuple):
     """The result of `Client.get_many`: several keys at one revision."""
 
     revision: int
-    items: list[Optional[Item]]
+    items: list[Item | None]
     """The item of each key, in the order of the keys; `None` for a key that does not exist."""
 
 
@@ -69,7 +69,7 @@ class PipelineState:
     def delete(self, keys: Keys) -> None:
         self._add(delete_builder(keys)(NO_SESSION), DELETED)
 
-    def compare_and_set(self, key: Text, expected: Expected, value: Optional[Text]) -> None:
+    def compare_and_set(self, key: Text, expected: Expected, value: Text | None) -> None:
         self._add(messages.CompareAndSet(NO_SESSION, key, expect_of(expected), value), COMPARED)
 
     def add(self, key: Text, amount: int) -> None:
@@ -83,7 +83,7 @@ class PipelineState:
     def transaction(self, operations: Sequence[Operation]) -> None:
         self._add(transaction_builder(operations)(NO_SESSION), COMMITTED)
 
-    def run(self, timeout: Optional[float], raise_on_error: bool) -> Flow[list[Any]]:
+    def run(self, timeout: float | None, raise_on_error: bool) -> Flow[list[Any]]:
         requests, replies, self.requests, self._replies = self.requests, self._replies, [], []
         results: list[Any] = []
         while len(results) < len(requests):
@@ -107,7 +107,7 @@ class PipelineState:
         self._replies.append(reply)
 
 
-def get_many(core: Core, keys: Iterable[Text], revision: int, timeout: Optional[float]) -> Flow[Snapshot]:
+def get_many(core: Core, keys: Iterable[Text], revision: int, timeout: float | None) -> Flow[Snapshot]:
     """Reads keys at `revision`, or at the current revision if it is 0."""
     if isinstance(keys, (str, bytes, KeyRange)):
         raise TypeError(f"get_many takes a list of keys, not one {type(keys).__name__}; use get for a key and range for a KeyRange")
@@ -115,7 +115,7 @@ def get_many(core: Core, keys: Iterable[Text], revision: int, timeout: Optional[
     return _read_snapshot(core, list(keys), revision, timeout)
 
 
-def _read_snapshot(core: Core, keys: list[Text], revision: int, timeout: Optional[float]) -> Flow[Snapshot]:
+def _read_snapshot(core: Core, keys: list[Text], revision: int, timeout: float | None) -> Flow[Snapshot]:
     for _ in range(0 if revision else SNAPSHOT_ATTEMPTS - 1):
         try:
             return (yield from _read_at(core, keys, 0, timeout))
@@ -124,8 +124,8 @@ def _read_snapshot(core: Core, keys: list[Text], revision: int, timeout: Optiona
     return (yield from _read_at(core, keys, revision, timeout))
 
 
-def _read_at(core: Core, keys: list[Text], revision: int, timeout: Optional[float]) -> Flow[Snapshot]:
-    items: list[Optional[Item]] = []
+def _read_at(core: Core, keys: list[Text], revision: int, timeout: float | None) -> Flow[Snapshot]:
+    items: list[Item | None] = []
     while len(items) < len(keys):
         count = core.queues.reads.batch_count()
         requests = [

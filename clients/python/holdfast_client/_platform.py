@@ -10,18 +10,18 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Optional, Union
+from typing import Any
 
 ENDPOINTS_VARIABLE = "HOLDFAST_ENDPOINTS"
 DEFAULT_ENDPOINTS = "127.0.0.1:7400"
 CONNECT_SECONDS = 3.0
 """The limit on connecting to one node, and again on the handshake, so that time remains to try other nodes."""
 UNSENT_BYTES = 64 * 1024
-TCP_NOTSENT_LOWAT: Optional[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
+TCP_NOTSENT_LOWAT: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """The socket option that limits unsent data. Some Python builds lack the constant, so its Linux value is the fallback."""
 CLIENT_NAME = "holdfast-client-python"
 
-Endpoints = Union[None, str, Sequence[str]]
+Endpoints = str | Sequence[str] | None
 
 
 def now() -> float:
@@ -70,6 +70,6 @@ def new_mailbox() -> queue.SimpleQueue[Any]:
     return mailbox
 
 
-def seconds_until(until: float) -> Optional[float]:
+def seconds_until(until: float) -> float | None:
     """Converts a deadline to a timeout in seconds, or to `None` for no deadline."""
     return None if until == float("inf") else max(0.0, until - now())

@@ -14,8 +14,7 @@ from __future__ import annotations
 import functools
 import itertools
 from collections import OrderedDict, deque
-from collections.abc import Iterable
-from typing import Callable, Optional
+from collections.abc import Callable, Iterable
 
 from ._batches import Followers
 from ._codec import Text, codec_of, to_bytes
@@ -68,7 +67,7 @@ class Batch:
         """The number of messages, or 0 while the batch takes further ones."""
         self.data = b""
         """The encoded messages, which replace `values` when the batch is first sent."""
-        self.write: Optional[LogWrite] = None
+        self.write: LogWrite | None = None
         """The request, if the batch was sent in this epoch."""
         self.is_in_doubt = False
         """Whether an attempt may have stored the batch."""
@@ -88,7 +87,7 @@ class ProducerState:
     _sequence: int
 
     def __init__(
-        self, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float, opened: LogWritten, checksum: Optional[int]
+        self, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float, opened: LogWritten, checksum: int | None
     ) -> None:
         room = opened.bytes_max - sum(map(_size_of, requirements))
         self.resumed_count = opened.number
@@ -108,18 +107,16 @@ class ProducerState:
         """The unfinished batches, oldest first."""
         self._callers: OrderedDict[Signal, None] = OrderedDict()
         """The calls that wait for room, or behind such a call, oldest first."""
-        self._error: Optional[HoldfastError] = None
+        self._error: HoldfastError | None = None
         self._is_closed = False
         self._is_starting = False
         """Whether a worker was spawned and has not run yet."""
-        self._worker: Optional[Signal] = None
+        self._worker: Signal | None = None
         """The signal that dismisses the running worker, if there is one."""
         self._begin_epoch(opened)
 
     @classmethod
-    def open(
-        cls, core: Core, log: bytes, name: Optional[Text], require: Iterable[Condition], timeout: Optional[float]
-    ) -> Flow[ProducerState]:
+    def open(cls, core: Core, log: bytes, name: Text | None, require: Iterable[Condition], timeout: float | None) -> Flow[ProducerState]:
         check(name is None or bool(name), "a producer's name cannot be empty; omit it for an unnamed producer")
         cursor, requirements = to_bytes(name or b""), list(map(Require, require))
         for requirement in requirements:
@@ -127,7 +124,7 @@ class ProducerState:
         return cls._open(core, log, cursor, requirements, timeout)
 
     @classmethod
-    def _open(cls, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: Optional[float]) -> Flow[ProducerState]:
+    def _open(cls, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float | None) -> Flow[ProducerState]:
         opened = yield from _write(core, log, OpenCursor(CursorKind.PRODUCER, name), core.until(timeout))
         checksum = (yield from _read_checksum(core, log, name, opened.number, timeout)) if name else None
         return cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened, checksum)
@@ -142,7 +139,7 @@ class ProducerState:
         if self._name:
             self._checksum = skipped.checksum
 
-    def send(self, value: bytes, timeout: Optional[float]) -> Flow[tuple[Batch, int]]:
+    def send(self, value: bytes, timeout: float | None) -> Flow[tuple[Batch, int]]:
         """Queues a message. Returns its batch, and its index there."""
         self._check_usable()
         if self._is_closed:
@@ -172,12 +169,12 @@ class ProducerState:
             yield from self._await_batch(batch, self._deadline(timeout))
         return batch, index
 
-    def wait(self, batch: Batch, index: int, timeout: Optional[float]) -> Flow[int]:
+    def wait(self, batch: Batch, index: int, timeout: float | None) -> Flow[int]:
         """Waits until a message is stored, and returns its position."""
         yield from self._await_batch(batch, self._deadline(timeout))
         return batch.position + index
 
-    def flush(self, timeout: Optional[float]) -> Flow[None]:
+    def flush(self, timeout: float | None) -> Flow[None]:
         until = self._deadline(timeout)
         if self._callers and not (yield from self._await_turn(until, needs_room=False)):
             raise _still_sending()
@@ -186,7 +183,7 @@ class ProducerState:
         else:
             self._report_error()
 
-    def close(self, timeout: Optional[float], can_raise: bool = True) -> Flow[None]:
+    def close(self, timeout: float | None, can_raise: bool = True) -> Flow[None]:
         """Without `can_raise`, a failure is left for the client's close to report, because another exception is propagating."""
         if not self._process.is_current():
             return
@@ -239,7 +236,7 @@ class ProducerState:
     def _count_unsent(self) -> int:
         return sum(batch.sealed_count or len(batch.values) for batch in self._batches if not batch.position)
 
-    def _deadline(self, timeout: Optional[float]) -> float:
+    def _deadline(self, timeout: float | None) -> float:
         return float("inf") if timeout is None else self._core.now + timeout
 
     def _check_unused(self) -> None:
@@ -352,7 +349,7 @@ class ProducerState:
         followers = Followers([self._seal(batch) for batch in later])
         for batch in (oldest, *later):
             batch.is_in_doubt = True
-        failure: Optional[HoldfastError] = None
+        failure: HoldfastError | None = None
         try:
             written, _ = yield from self._core.exchange(lambda: write, until, LogWritten, cancel=dismissed, followers=followers)
             oldest.position = written.number
@@ -432,7 +429,7 @@ def _write(core: Core, log: bytes, action: LogAction, until: float) -> Flow[LogW
     return (yield from core.call(lambda: write, until, LogWritten))
 
 
-def _read_checksum(core: Core, log: bytes, name: bytes, count: int, timeout: Optional[float]) -> Flow[Optional[int]]:
+def _read_checksum(core: Core, log: bytes, name: bytes, count: int, timeout: float | None) -> Flow[int | None]:
     """The checksum of the `count` messages that were stored under a name, or `None` if their producer has not saved it."""
     if count == 0:
         return 0

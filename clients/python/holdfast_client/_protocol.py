@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import Any, Callable, Optional
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
 
 from ._codec import Malformed
 from ._frames import FORWARDING_SINCE, Body, FrameReader, encode_body, encode_frame
@@ -41,14 +41,12 @@ class ConnectionState:
     taken effect. A watch stream is the exception: it gets any number of `Events`, until it fails or is cancelled.
     """
 
-    def __init__(
-        self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"", link: Optional[Link] = None
-    ) -> None:
+    def __init__(self, address: str, client: str, cluster_id: int | None, now: float, login: bytes = b"", link: Link | None = None) -> None:
         self.address = address
         self._link = link or Link()
         self._login = login
-        self.welcome: Optional[Welcome] = None
-        self.ended: Optional[Error] = None
+        self.welcome: Welcome | None = None
+        self.ended: Error | None = None
         """The error that closed the connection, or `None` while it is open."""
         self.outgoing = bytearray()
         """The bytes waiting to be sent. The owner of the socket removes them from the front."""
@@ -71,7 +69,7 @@ class ConnectionState:
         self._streams: set[int] = set()
         """The outstanding requests that are watch streams."""
         self._last_id = 0
-        self._probed_at: Optional[float] = None
+        self._probed_at: float | None = None
         self._ping_interval = PING_SECONDS
         self._dead_seconds = DEAD_SECONDS
         """The timeout of the last ping. It is set when the ping is sent, so that the timeouts of other connections do not prolong it."""

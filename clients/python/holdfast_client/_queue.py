@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Callable, Optional
+from collections.abc import Callable
 
 WINDOW_BYTES_INITIAL = 256 * 1024
 WINDOW_BYTES_MIN = 32 * 1024
@@ -64,9 +64,9 @@ class Ticket:
         self.until_max = until
         """A later deadline that applies while the backlog drains, for a call with the default timeout."""
         self.timeout = timeout
-        self.wake: Optional[Callable[[], object]] = None
+        self.wake: Callable[[], object] | None = None
         """Called when a waiting ticket is admitted or shed. `None` if the ticket never waited."""
-        self.admitted_at: Optional[float] = None
+        self.admitted_at: float | None = None
         self.is_shed = False
         self.is_wanted = True
         self.is_on_link = False

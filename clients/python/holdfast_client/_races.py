@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import _thread
 import queue
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Callable, Optional, Protocol, TypeVar, Union
+from typing import Any, Protocol
 
 from ._messages import Error
 from ._platform import new_mailbox
@@ -17,10 +18,7 @@ class Closable(Protocol):
     def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=Closable)
-
-
-def race(dial: Callable[[Optional[Signal]], Union[C, Error]], delay: float, cancel: Optional[Signal]) -> Union[C, Error]:
+def race[C: Closable](dial: Callable[[Signal | None], C | Error], delay: float, cancel: Signal | None) -> C | Error:
     """Starts another attempt after `delay`, which then doubles, until one succeeds. Closes the connections of the others.
 
     `dial` takes a signal that aborts the attempt.
@@ -65,7 +63,7 @@ def race(dial: Callable[[Optional[Signal]], Union[C, Error]], delay: float, canc
             if isinstance(result, Exception):
                 raise result
             if not isinstance(result, Error) or ends_race(result, attempt == 0):
-                outcome: Union[C, Error] = result
+                outcome: C | Error = result
                 return outcome
     finally:
         is_over = True

@@ -6,7 +6,7 @@ needs no history, and returns to reading pages when its watch falls behind compa
 
 from __future__ import annotations
 
-from typing import Optional, cast
+from typing import cast
 
 from . import _messages as messages
 from ._calls import Stream, Writes
@@ -25,14 +25,14 @@ TRIM_BYTES = 256 * 1024
 class RecordStream(Stream[Record]):
     """The records of a prefix. `ready` has only those of a page; events stay in the watch, where concurrent callers wait for them."""
 
-    def __init__(self, core: Core, timeout: Optional[float], prefix: Text, first: int) -> None:
+    def __init__(self, core: Core, timeout: float | None, prefix: Text, first: int) -> None:
         super().__init__(core, timeout)
         self.position = first
         """The position after the last record that was consumed."""
         self._prefix = to_bytes(prefix)
         self._unread = self._keys_from(first)
         """The range of the next page."""
-        self._watch: Optional[WatchStream] = None
+        self._watch: WatchStream | None = None
         """`None` while there are pages to read."""
         self._is_closed = False
 
@@ -53,7 +53,7 @@ class RecordStream(Stream[Record]):
         yield from self._wait(float("inf"))
         return not self._is_closed
 
-    def next(self, wait: Optional[float]) -> Flow[list[Record]]:
+    def next(self, wait: float | None) -> Flow[list[Record]]:
         """Returns the next batch of records, which is empty if `wait` seconds pass without a new one."""
         yield from self._wait(float("inf") if wait is None else self._core.now + wait)
         if self._is_closed:
@@ -67,11 +67,11 @@ class RecordStream(Stream[Record]):
         # The colon is the byte after the last digit.
         return KeyRange(record_key(self._prefix, position), self._prefix + b":")
 
-    def _record(self, key: bytes, item: Optional[Item]) -> Optional[Record]:
+    def _record(self, key: bytes, item: Item | None) -> Record | None:
         position = record_position(self._prefix, key)
         return None if position is None or item is None else Record(position, key, item.value, item.mod_revision)
 
-    def _peek(self) -> Optional[Record]:
+    def _peek(self) -> Record | None:
         """Returns the next record that has arrived. Discards what precedes it: consumed records, and keys that are not records."""
         while self.ready:
             if self.ready[0].position >= self.position:
@@ -120,7 +120,7 @@ class RecordStream(Stream[Record]):
             self._watch = WatchStream(self._core, self._timeout, watch)
 
 
-def trim_records(core: Core, writes: Writes, prefix: Text, before: int, timeout: Optional[float]) -> Flow[int]:
+def trim_records(core: Core, writes: Writes, prefix: Text, before: int, timeout: float | None) -> Flow[int]:
     """Deletes records key by key, because their range also contains the records of longer prefixes that continue with a digit."""
     unread = KeyRange(record_key(prefix, 0), record_key(prefix, before))
     # A delete has two bounds, each about as long as the key.

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Callable, Optional, TypeVar
+from collections.abc import Callable
+from typing import Any
 
 from ._core import Core
 from ._process import current_process
 from ._steps import Flow, Signal, Wait
-
-T = TypeVar("T")
 
 
 class _Run:
@@ -17,7 +16,7 @@ class _Run:
         self.process = current_process()
         self.done = Signal()
         self.result: Any = None
-        self.error: Optional[Exception] = None
+        self.error: Exception | None = None
 
 
 class Resumable:
@@ -25,9 +24,9 @@ class Resumable:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._run: Optional[_Run] = None
+        self._run: _Run | None = None
 
-    def run(self, key: object, start: Callable[[], Flow[T]]) -> Flow[T]:
+    def run[T](self, key: object, start: Callable[[], Flow[T]]) -> Flow[T]:
         """Returns the outcome of `start()`. Joins the previous request instead if it has an equal `key` and no caller has taken it."""
         core, run = self._core, self._run
         if not core.has_cancellation:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Optional
-
 from ._codec import Text, to_bytes
 from ._log_batches import checksum_with_message
 from .errors import Code, ConditionFailed
@@ -12,7 +10,7 @@ from .errors import Code, ConditionFailed
 class Resumption:
     """The skipped part of an input. The application's iterator feeds it, so that the iterator does not run inside the client."""
 
-    def __init__(self, name: bytes, stored_count: int, stored_checksum: Optional[int]) -> None:
+    def __init__(self, name: bytes, stored_count: int, stored_checksum: int | None) -> None:
         self.checksum = 0
         self._count = 0
         self._name = name

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Optional
+from typing import Any
 
 from . import _messages as messages
 from ._log_types import AdvanceCursor, OpenCursor, Trim
@@ -86,7 +86,7 @@ def ends_race(error: Error, is_first: bool) -> bool:
 
 def is_safe_to_retry(message: Any) -> bool:
     """Whether the request is safe to resend: it is idempotent, or its session deduplicates it."""
-    origin: Optional[messages.Origin] = getattr(message, "origin", None)
+    origin: messages.Origin | None = getattr(message, "origin", None)
     return origin is None or origin.session != 0 or (type(message) is messages.LogWrite and _is_idempotent(message))
 
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import weakref
-from typing import Any, Callable, TypeVar, Union
+from collections.abc import Callable
+from typing import Any
 
 from ._core import Core
 from ._credentials import Credentials
 from ._platform import now
 from ._process import current_process
 from ._steps import Callback, Flow, Send, Signal, Undo, Wait
-
-T = TypeVar("T")
 
 Cleanups = list[Callable[[], object]]
 
@@ -43,7 +42,7 @@ class BaseRunner:
 
         core.on_silence, core.unflushed.on_change = on_silence, on_unflushed
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Runs `function` with exclusive access to the client's shared state, and returns its result."""
         return function()
 
@@ -76,7 +75,7 @@ class BaseRunner:
         """Starts the background work, such as keep-alives, that is queued in `Core.spawned`."""
         raise NotImplementedError
 
-    def _advance(self, flow: Flow[Any], outcome: Any, cleanups: Cleanups) -> Union[Send, Wait, Callback]:
+    def _advance(self, flow: Flow[Any], outcome: Any, cleanups: Cleanups) -> Send | Wait | Callback:
         """Resumes a call's generator and returns its next I/O or wait step. Raises `StopIteration` with the result when the call ends."""
         self.core.now = now()
         try:

@@ -6,7 +6,6 @@ Requests that find the window full get their numbers in order of arrival, and fr
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Optional
 
 from ._messages import Origin
 from ._steps import Signal
@@ -26,8 +25,8 @@ RESERVED_FROM_ACQUIRES = 32
 class Request:
     """A session's request that has a sequence number. The caller creates the object first, so that it can clean up after interrupts."""
 
-    origin: Optional[Origin] = None
-    token: Optional[int] = None
+    origin: Origin | None = None
+    token: int | None = None
     """The fencing token, if the request is an acquire that was granted."""
     queued_at = float("inf")
     """When the request was first sent, if it is an acquire that may wait."""
@@ -44,7 +43,7 @@ class Sequences:
         self._waiting: dict[int, OrderedDict[Request, Signal]] = {}
         """The requests that wait for a number, grouped by how many numbers they must leave unused."""
 
-    def take(self, request: Request, reserved: int) -> Optional[Signal]:
+    def take(self, request: Request, reserved: int) -> Signal | None:
         """Sets the request's `origin`. If fewer than `reserved` numbers would remain, returns a signal for when it has been set."""
         if self.has_room(reserved):
             self._assign(request)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import functools
 from collections import deque
+from collections.abc import Callable
 from enum import Enum
-from typing import Any, Callable, Optional, TypeVar
+from typing import Any
 
 from . import _messages as messages
 from ._batches import Part, is_read
@@ -20,8 +21,6 @@ from ._steps import Callback, Flow, Signal, Undo, Wait
 from ._traffic import Lane
 from ._transactions import stores
 from .errors import Code, HoldfastError, SessionLost, check, error_of
-
-T = TypeVar("T")
 
 QUEUED_SECONDS = 1.0
 """An acquire that has no reply after this time, plus twice the cluster's latency, is assumed to be waiting for its lock."""
@@ -75,7 +74,7 @@ class SessionState(Writes):
         super().__init__(core)
         self.id = session
         self.ttl = ttl
-        self.reason: Optional[str] = None
+        self.reason: str | None = None
         """Why the session has ended."""
         self.listeners: list[Listener] = []
         self._process = current_process()
@@ -91,7 +90,7 @@ class SessionState(Writes):
         """Wakes waiting calls when the session's `State` may have changed."""
 
     @classmethod
-    def open(cls, core: Core, ttl: float, label: Text, timeout: Optional[float], until: Optional[float] = None) -> Flow[SessionState]:
+    def open(cls, core: Core, ttl: float, label: Text, timeout: float | None, until: float | None = None) -> Flow[SessionState]:
         """Opens a session and starts its keep-alives in the background. The deadline `until` replaces `timeout`."""
         check(TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX, f"session ttl must be between 1 and 86,400 s, got {ttl:g} s")
         open = messages.SessionOpen(core.random.getrandbits(128), round(ttl * 1000), to_bytes(label))
@@ -101,7 +100,7 @@ class SessionState(Writes):
             if core.now - sent >= opened.ttl_ms / 1000 * 2 / 3:
                 # Slow disks have used up most of the TTL. Let it count from a keep-alive instead, which needs no disk.
                 _, sent = yield from core.exchange(lambda: messages.SessionKeepAlive(opened.session), until, messages.SessionAlive)
-        except (GeneratorExit, KeyboardInterrupt):
+        except GeneratorExit, KeyboardInterrupt:
             core.spawned.append(quietly(cls._close_unclaimed(core, open)))
             raise
         session = cls(core, opened.session, opened.ttl_ms / 1000, sent)
@@ -134,7 +133,7 @@ class SessionState(Writes):
         """The time at which the session is lost unless a keep-alive is acknowledged first."""
         return self._confirmed_at + self.ttl
 
-    def wait(self, state: State, timeout: Optional[float]) -> Flow[bool]:
+    def wait(self, state: State, timeout: float | None) -> Flow[bool]:
         """Waits until the session is in `state`, is lost, or the timeout expires. Returns whether it is in `state`."""
         until = float("inf") if timeout is None else self._core.until(timeout)
         while self.state() not in (state, State.LOST) and self._core.now < until:
@@ -144,7 +143,7 @@ class SessionState(Writes):
             yield Wait(min(until, next_change), self._changed)
         return self.state() is state
 
-    def close(self, timeout: Optional[float]) -> Flow[None]:
+    def close(self, timeout: float | None) -> Flow[None]:
         """Ends the session, which releases its locks and deletes its ephemeral keys. Retries in the background after a failure."""
         if self._may_exist() and not self._core.stopped:
             try:
@@ -176,13 +175,13 @@ class SessionState(Writes):
                     raise
         self._core.sessions.pop(self, None)
 
-    def write(
+    def write[T](
         self,
         build: Callable[[Origin], Any],
-        timeout: Optional[float],
+        timeout: float | None,
         expected: type[T],
-        on_unknown_outcome: Optional[Callable[[Flow[T]], object]] = None,
-        lane: Optional[Lane] = None,
+        on_unknown_outcome: Callable[[Flow[T]], object] | None = None,
+        lane: Lane | None = None,
     ) -> Flow[T]:
         """Sends a write in this session, so that the cluster deduplicates its retries.
 
@@ -260,7 +259,7 @@ class SessionState(Writes):
             answer: Any = yield from self._repeat(request, claim.message(origin, 1), LockGranted, messages.LockNotAcquired)
             request.token = answer.token if isinstance(answer, LockGranted) else None
 
-    def release(self, name: Text, token: int, timeout: Optional[float]) -> Flow[None]:
+    def release(self, name: Text, token: int, timeout: float | None) -> Flow[None]:
         yield from self.write(lambda origin: messages.LockRelease(origin, name, token), timeout, messages.LockReleased)
 
     def lost(self) -> SessionLost:
@@ -289,8 +288,8 @@ class SessionState(Writes):
         self._core.sessions.pop(self, None)
         self._core.lost_sessions.discard(self)
 
-    def _call(
-        self, build: Callable[[], Any], until: float, *expected: type[T], lane: Optional[Lane] = None, awaits_login: bool = False
+    def _call[T](
+        self, build: Callable[[], Any], until: float, *expected: type[T], lane: Lane | None = None, awaits_login: bool = False
     ) -> Flow[T]:
         if not self._process.is_current():
             raise self.lost()
@@ -300,7 +299,7 @@ class SessionState(Writes):
             self._note(error)
             raise
 
-    def _repeat(self, request: Request, message: Any, *expected: type[T], lane: Optional[Lane] = None) -> Flow[T]:
+    def _repeat[T](self, request: Request, message: Any, *expected: type[T], lane: Lane | None = None) -> Flow[T]:
         """Resends a request with the same sequence number until it gets a response or the session ends."""
         try:
             while True:

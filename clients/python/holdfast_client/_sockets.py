@@ -15,9 +15,9 @@ import selectors
 import socket
 import ssl
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Callable, Optional, Union
+from typing import Any
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
@@ -55,7 +55,7 @@ def _connect(address: str, until: float, link: Link) -> tuple[socket.socket, str
 
 def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     """Resolves a host name. A slow or dead DNS server cannot delay the caller beyond the deadline."""
-    results: queue.SimpleQueue[Union[list[Any], Exception]] = new_mailbox()
+    results: queue.SimpleQueue[list[Any] | Exception] = new_mailbox()
 
     def resolve() -> None:
         try:
@@ -64,7 +64,7 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
             results.put(problem)
 
     try:
-        found: Union[list[Any], Exception] = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        found: list[Any] | Exception = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         # Run the DNS lookup in its own thread, because it cannot be cancelled at the deadline.
         try:
@@ -83,7 +83,7 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
 class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
-    def __init__(self, step: Send, client: str, cluster_id: Optional[int], credentials: Credentials) -> None:
+    def __init__(self, step: Send, client: str, cluster_id: int | None, credentials: Credentials) -> None:
         """Connects to the node of `step`. Raises `OSError` if the node cannot be reached."""
         address, until = step.address, _connect_until(step)
         self._process = current_process()
@@ -103,7 +103,7 @@ class Connection:
         self.received_bytes = 0
         """The bytes that arrived during the last call of `send`."""
         self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), self._link)
-        self.on_drain: Optional[Callable[[], None]] = None
+        self.on_drain: Callable[[], None] | None = None
         """Called once if a ping times out while a write keeps the connection open."""
         self._was_full = False
         """Whether the last send left bytes unsent."""
@@ -250,7 +250,7 @@ class StreamConnection:
         self._wakeup, self._waker = socket.socketpair()
         self._wakeup.setblocking(False)
 
-    def subscribe(self, address: str, request: Body) -> Optional[Subscription]:
+    def subscribe(self, address: str, request: Body) -> Subscription | None:
         """Opens a watch stream. Returns `None` if this connection is full, has ended or is not connected to `address`."""
         state = self.connection.state
         with self._lock:
@@ -309,7 +309,7 @@ class Pool:
         """Serializes opening watch streams on new connections, so that they share one connection. Only background threads take it."""
         self._is_closed = False
 
-    def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
+    def send(self, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None]) -> Any:
         """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes a new connection's `Welcome` to `on_welcome`."""
         if step.stream and (subscription := self._subscribe(step.address, step.stream)):
             return subscription
@@ -330,9 +330,7 @@ class Pool:
                 return self._send_on(connection, key, step)
         return answer
 
-    def _dial(
-        self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None], cancel: Optional[Signal]
-    ) -> Union[Connection, Error]:
+    def _dial(self, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None], cancel: Signal | None) -> Connection | Error:
         """Connects to the node of `step`, and completes the handshake."""
         try:
             connection = Connection(step, self._client, cluster_id, self._credentials)
@@ -463,14 +461,14 @@ class Pool:
             raise
         return True
 
-    def _subscribe(self, address: str, request: Body) -> Optional[Subscription]:
+    def _subscribe(self, address: str, request: Body) -> Subscription | None:
         """Opens a watch stream on an existing stream connection to `address`. Returns `None` if no such connection has room."""
         for streams in list(self._streaming):
             if subscription := streams.subscribe(address, request):
                 return subscription
         return None
 
-    def _start_streaming(self, connection: Connection, request: Body) -> Optional[Subscription]:
+    def _start_streaming(self, connection: Connection, request: Body) -> Subscription | None:
         """Opens a stream and hands the connection to a new thread. Returns `None` if the process is out of threads or descriptors."""
         try:
             streams = StreamConnection(connection)
@@ -517,7 +515,7 @@ class Pool:
             else:
                 _close_all(self._idle.pop(key, []))
 
-    def _take_idle(self, key: tuple[str, bool]) -> Optional[Connection]:
+    def _take_idle(self, key: tuple[str, bool]) -> Connection | None:
         while connection := _pop(self._idle.get(key)):
             if connection.is_usable():
                 return connection
@@ -529,7 +527,7 @@ def _connect_until(step: Send) -> float:
     return min(step.until, step.connect_until, now() + max(CONNECT_SECONDS, step.connect_seconds))
 
 
-def _pop(connections: Optional[list[Connection]]) -> Optional[Connection]:
+def _pop(connections: list[Connection] | None) -> Connection | None:
     try:
         return connections.pop() if connections else None
     except IndexError:  # Another thread took the last connection.

@@ -6,16 +6,14 @@ A runner carries out the steps, and never lets two flows of one client execute a
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
-from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
+from collections.abc import Callable, Generator, Sequence
+from typing import Any, NamedTuple
 
 from ._frames import Body
 from ._links import Link
 from ._messages import Error
 from ._queue import Ticket
 from ._traffic import Lane
-
-T = TypeVar("T")
 
 REDIAL_SECONDS_MIN = 0.2
 REDIAL_SECONDS_MAX = 1.0
@@ -42,24 +40,24 @@ class Send(NamedTuple):
     address: str
     request: Body
     until: float
-    cancel: Optional[Signal] = None
+    cancel: Signal | None = None
     """A signal that the caller notifies when it no longer needs the reply."""
-    stream: Optional[Body] = None
+    stream: Body | None = None
     """A request that opens a watch stream. It replaces `request` if the node supports streams; the result is then a `Subscription`."""
-    link: Optional[Link] = None
+    link: Link | None = None
     connect_until: float = float("inf")
     """An earlier deadline than `until` for connecting to the node."""
     connect_seconds: float = 0.0
     """Replaces the usual limit on each phase of connecting, if it is longer."""
     lane: Lane = Lane.DATA
-    ticket: Optional[Ticket] = None
+    ticket: Ticket | None = None
     """The request's place in its queue. The runner records the size of the reply there."""
     batch: Sequence[Body] = ()
     """Requests that replace `request`. The result is then a list with a reply or an `Error` for each, or one `Error` if none was sent."""
     stays_until: float = 0.0
     """Until this time, the request waits for its reply even on a silent connection, because it cannot be repeated."""
 
-    def redial_seconds(self) -> Optional[float]:
+    def redial_seconds(self) -> float | None:
         """How long to wait for a handshake before a parallel attempt starts, in case the first has reached a dead node; `None` for never."""
         may_differ = self.link and self.link.may_have_several_nodes()
         return min(max(REDIAL_SECONDS_MIN, self.connect_seconds), REDIAL_SECONDS_MAX) if may_differ else None
@@ -77,7 +75,7 @@ class Wait(NamedTuple):
     """Asks the runner to wait until the deadline or the signal. The wait may end early, so the caller must recheck its condition."""
 
     until: float
-    signal: Optional[Signal] = None
+    signal: Signal | None = None
     latches: tuple[Signal, ...] = ()
     """Further signals that end the wait, even if they were notified before the wait began. Any thread or finalizer may notify them."""
 
@@ -98,5 +96,5 @@ class Undo(NamedTuple):
     function: Callable[[], object]
 
 
-Step = Union[Send, Wait, Callback, Undo]
-Flow = Generator[Step, Any, T]
+Step = Send | Wait | Callback | Undo
+type Flow[T] = Generator[Step, Any, T]

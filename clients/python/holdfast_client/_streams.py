@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Callable, Optional, TypeVar, cast
+from typing import Any, cast
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
@@ -22,14 +22,12 @@ from ._subscriptions import Action, Subscription
 from ._traffic import Lane
 from .errors import Code
 
-T = TypeVar("T")
-
 ABANDONED_SECONDS = 1.0
 """How long after its request an unwanted reply to a read may still occupy a data connection. The client then replaces the connection."""
 NEVER = float("inf")
 
 
-def start_task(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def start_task[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Runs `work` from the next iteration of the event loop on.
 
     It bypasses the loop's task factory. An eager one would run the work before its creator has registered the task or begun to wait.
@@ -40,7 +38,7 @@ def start_task(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
 async def wait_until(woken: asyncio.Future[None], until: float) -> None:
     """Waits for a future that no other task awaits. Never times out early, although uvloop rounds timers to milliseconds."""
     loop = asyncio.get_running_loop()
-    timer: Optional[asyncio.TimerHandle] = None
+    timer: asyncio.TimerHandle | None = None
 
     def check() -> None:
         nonlocal timer
@@ -63,7 +61,7 @@ class Call:
 
     __slots__ = ("answers", "done", "first_id", "missing", "requests", "sent_at", "stays_until", "ticket", "until")
 
-    def __init__(self, requests: Sequence[Body], count: int, until: float, ticket: Optional[Ticket], done: asyncio.Future[None]) -> None:
+    def __init__(self, requests: Sequence[Body], count: int, until: float, ticket: Ticket | None, done: asyncio.Future[None]) -> None:
         self.requests = requests
         self.until = until
         self.ticket = ticket
@@ -99,8 +97,8 @@ class Connection(asyncio.Protocol):
         self._buffered_bytes = 0
         self._received_bytes = 0
         """The bytes that have arrived since the last complete reply."""
-        self._pump_handle: Optional[asyncio.Handle] = None
-        self._timer: Optional[asyncio.TimerHandle] = None
+        self._pump_handle: asyncio.Handle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER
         self._is_retired = False
 
@@ -179,7 +177,7 @@ class Connection(asyncio.Protocol):
         self.state.receive(data, now())
         self._pump()
 
-    def connection_lost(self, problem: Optional[Exception]) -> None:
+    def connection_lost(self, problem: Exception | None) -> None:
         self.state.end(str(problem or "the connection was closed"), code_of(problem))
         self._pump()
         if self._timer:
@@ -289,7 +287,7 @@ Key = tuple[str, Lane]
 class Attempt:
     """An attempt to connect, which callers share. One caller's timeout or cancellation does not end it."""
 
-    def __init__(self, task: asyncio.Task[Optional[Error]]) -> None:
+    def __init__(self, task: asyncio.Task[Error | None]) -> None:
         self.task = task
         self._waiters: dict[asyncio.Future[None], None] = {}
         task.add_done_callback(self._on_done)
@@ -316,9 +314,9 @@ class Connections:
         self._closed = False
         self._open_connections: dict[Key, list[Connection]] = {}
         self._connecting: dict[Key, Attempt] = {}
-        self._dials: set[asyncio.Task[Optional[Error]]] = set()
+        self._dials: set[asyncio.Task[Error | None]] = set()
 
-    async def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
+    async def send(self, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None]) -> Any:
         """Performs a `Send` step, and returns its result. Passes a new connection's `Welcome` to `on_welcome`."""
         key = step.address, step.lane
         while (connection := self._find(key)) is None:
@@ -353,7 +351,7 @@ class Connections:
             connection.close()
         self._open_connections.clear()
 
-    def connecting_tasks(self) -> list[asyncio.Task[Optional[Error]]]:
+    def connecting_tasks(self) -> list[asyncio.Task[Error | None]]:
         return [*(attempt.task for attempt in self._connecting.values()), *self._dials]
 
     def _all(self) -> list[Connection]:
@@ -372,15 +370,13 @@ class Connections:
         if connection.state.has_lost_streams:
             self._retire_silent(connection.state.active_at)
 
-    def _find(self, key: Key) -> Optional[Connection]:
+    def _find(self, key: Key) -> Connection | None:
         for connection in self._open_connections.get(key, ()):
             if connection.has_capacity():
                 return connection
         return None
 
-    async def _await_connection(
-        self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]
-    ) -> Optional[Error]:
+    async def _await_connection(self, key: Key, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None]) -> Error | None:
         if self._closed:
             return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
         # An attempt that was cancelled before its first step has not removed itself.
@@ -392,10 +388,10 @@ class Connections:
             return Unreachable(Code.TIMEOUT, Certainty.NOT_DONE, f"{step.address}: timed out connecting")
         return None if attempt.task.cancelled() else attempt.task.result()
 
-    async def _connect(self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Optional[Error]:
+    async def _connect(self, key: Key, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None]) -> Error | None:
         """Opens one connection for `key`. While that is slow, further attempts may start, and the first handshake wins."""
 
-        def dial() -> asyncio.Task[Optional[Error]]:
+        def dial() -> asyncio.Task[Error | None]:
             task = start_task(self._dial(key, step, cluster_id, on_welcome))
             self._dials.add(task)
             task.add_done_callback(self._dials.discard)
@@ -419,7 +415,7 @@ class Connections:
             del self._connecting[key]
             _cancel(pending)
 
-    async def _dial(self, key: Key, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Optional[Error]:
+    async def _dial(self, key: Key, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None]) -> Error | None:
         address, seconds = step.address, max(CONNECT_SECONDS, step.connect_seconds)
         link, opened = step.link or Link(), list[Connection]()
 
@@ -443,7 +439,7 @@ class Connections:
                 return None
             connection.close()
             return Rejected(*hello_response)
-        except (OSError, ValueError, asyncio.TimeoutError) as problem:
+        except (OSError, ValueError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{address}: {str(problem) or 'timed out connecting'}")
         except asyncio.CancelledError:
             # A connection that has its `Welcome` may already carry calls.
@@ -463,7 +459,7 @@ def _wake(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-async def _open(state: ConnectionState, tls: Optional[ssl.SSLContext], link: Link) -> tuple[Connection, str]:
+async def _open(state: ConnectionState, tls: ssl.SSLContext | None, link: Link) -> tuple[Connection, str]:
     """Connects to the first IP address of a node that accepts, and also returns it. A parallel attempt overtakes a silent address."""
     loop, (name, port) = asyncio.get_running_loop(), split_endpoint(state.address)
     try:

@@ -7,7 +7,8 @@ threads. The queue needs no lock, because each side writes only its own byte cou
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Callable, NamedTuple, Optional
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from ._frames import Body, encode_body
 from ._messages import Certainty, Error, Events, WatchProgress
@@ -53,12 +54,12 @@ class Subscription:
         self._stream_id = 0
         schedule(lambda state, now: self._open(state, request, now))
 
-    def peek(self) -> Optional[Any]:
+    def peek(self) -> Any | None:
         """Returns the next reply without removing it, or `None` if there is none. Also rearms the signal that `wait` uses."""
         self.arrived.was_notified = False
         return self._replies[0][0] if self._replies else None
 
-    def take(self) -> Optional[Any]:
+    def take(self) -> Any | None:
         """Removes and returns the watch stream's next reply, or returns `None` if there is none."""
         if self.peek() is None:
             return None
@@ -66,7 +67,7 @@ class Subscription:
         self._taken_bytes += size
         return reply
 
-    def wait(self, until: float, cancel: Optional[Signal]) -> Wait:
+    def wait(self, until: float, cancel: Signal | None) -> Wait:
         """Returns a `Wait` step that ends when a reply arrives, the time `until` passes or `cancel` is notified."""
         return Wait(until, latches=(self.arrived, cancel) if cancel else (self.arrived,))
 

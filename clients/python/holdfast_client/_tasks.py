@@ -14,9 +14,9 @@ import logging
 import sys
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Callable, Optional, TypeVar
+from typing import Any
 
 from . import _threads
 from ._calls import Reads
@@ -33,8 +33,6 @@ from ._subscriptions import Subscription
 from ._turns import Turns
 from ._types import Consistency, Item
 from .errors import Code
-
-T = TypeVar("T")
 
 STARTS_MAX = 64
 """How many jobs start in one iteration of the event loop. Thousands of cleanups at once would otherwise delay the keep-alives."""
@@ -53,7 +51,7 @@ class Job:
 
     def __init__(self, flow: Flow[None]) -> None:
         self.flow = flow
-        self.task: Optional[asyncio.Task[None]] = None
+        self.task: asyncio.Task[None] | None = None
         self.outcome: Any = None
         """The value to send into the job's generator when a task on a new event loop resumes it."""
 
@@ -64,7 +62,7 @@ class Runner(BaseRunner):
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)
         core.caller, core.has_cancellation = asyncio.current_task, True
-        self._loop: Optional[asyncio.AbstractEventLoop] = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._turns: Turns
         self._connections = Connections(name, credentials)
         self._jobs: set[Job] = set()
@@ -74,9 +72,9 @@ class Runner(BaseRunner):
         """How many jobs have started in this iteration of the event loop."""
         self._cancelled: list[Job] = []
         """The jobs whose tasks were cancelled by others."""
-        self._shutdown_hook: Optional[AsyncGenerator[None, None]] = None
+        self._shutdown_hook: AsyncGenerator[None] | None = None
         """The generator through which the event loop announces its end. `None` from then on."""
-        self._exit_runner: Optional[_threads.Runner] = None
+        self._exit_runner: _threads.Runner | None = None
         self._closers: set[asyncio.Task[None]] = set()
         self._listeners: set[asyncio.Task[None]] = set()
         """Strong references to the running listener tasks, because the event loop keeps only weak ones."""
@@ -86,7 +84,7 @@ class Runner(BaseRunner):
         self._check_loop()
         return self._turns
 
-    async def run(self, flow: Flow[T]) -> T:
+    async def run[T](self, flow: Flow[T]) -> T:
         """Runs one call's generator (flow) to completion and returns its result. Cancelling this task aborts the call."""
         loop, core, turns = self._check_loop(), self.core, self._turns
         cleanups: Cleanups = []
@@ -114,7 +112,7 @@ class Runner(BaseRunner):
             self._abort(flow, cleanups)
             raise
 
-    def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Awaitable[Optional[Item]]:
+    def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: float | None) -> Awaitable[Item | None]:
         return self.run(reads.get(key, revision, consistency, timeout))
 
     def spawn(self, function: Callable[[], object]) -> None:
@@ -127,7 +125,7 @@ class Runner(BaseRunner):
         if is_running:
             self._start_spawned()
 
-    async def close(self, timeout: Optional[float]) -> None:
+    async def close(self, timeout: float | None) -> None:
         """Closes the client. The close continues if the caller is cancelled."""
         self._check_loop()
         closer = start_task(self._close(timeout))
@@ -169,7 +167,7 @@ class Runner(BaseRunner):
         if error := self.core.unflushed.error():
             logging.getLogger(__package__).error("%s, and %s", occasion, error)
 
-    async def _close(self, timeout: Optional[float]) -> None:
+    async def _close(self, timeout: float | None) -> None:
         await self.run(self.core.end(timeout))
         tasks = [job.task for job in self._jobs if job.task]
         self._jobs.clear()
@@ -291,11 +289,11 @@ class Runner(BaseRunner):
             self._unsubscribe(step, wake)
 
 
-def _register_shutdown_hook(runner: Runner) -> AsyncGenerator[None, None]:
+def _register_shutdown_hook(runner: Runner) -> AsyncGenerator[None]:
     """Starts an asynchronous generator. `asyncio.run` closes it after all tasks have ended, while the event loop still works."""
     reference, loop = weakref.ref(runner), asyncio.get_running_loop()
 
-    async def hook() -> AsyncGenerator[None, None]:
+    async def hook() -> AsyncGenerator[None]:
         try:
             yield
         finally:

@@ -13,9 +13,9 @@ import inspect
 import logging
 import queue
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Callable, Optional, TypeVar
+from typing import Any
 
 from ._calls import Reads, get_request
 from ._codec import Text
@@ -28,8 +28,6 @@ from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._sockets import Pool
 from ._steps import Flow, Send, Wait
 from ._types import Consistency, Item
-
-T = TypeVar("T")
 
 SHORTCUT_SECONDS = 0.2
 """How long `Runner.get` waits for the reply to its first attempt."""
@@ -53,7 +51,7 @@ class Runner(BaseRunner):
         self._shortcut_at = 0.0
         """When a get may next take the shortcut. It is in the future during an attempt, so that concurrent gets use the queue."""
 
-    def run(self, flow: Flow[T]) -> T:
+    def run[T](self, flow: Flow[T]) -> T:
         """Runs one call's generator (flow) to completion and returns its result. Interrupting this thread aborts the call."""
         self._check_process()
         is_nested = self._mutex._is_owned()
@@ -65,7 +63,7 @@ class Runner(BaseRunner):
             self.call(lambda: self._abort(flow, cleanups))
             raise
 
-    def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Optional[Item]:
+    def get(self, reads: Reads, key: Text, revision: int, consistency: Consistency, timeout: float | None) -> Item | None:
         """Runs `reads.get`, after one short attempt without the mutex, a generator or a ticket, which together double the cost of a get.
 
         A read is safe to repeat, so the ordinary path handles every outcome except success.
@@ -83,7 +81,7 @@ class Runner(BaseRunner):
             timeout = core.remaining(timeout, now() - began)
         return self.run(reads.get(key, revision, consistency, timeout))
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         self._check_process()
         is_nested = self._mutex._is_owned()
         try:
@@ -100,7 +98,7 @@ class Runner(BaseRunner):
         with suppress(RuntimeError):  # The interpreter is shutting down.
             _thread.start_new_thread(self.call, (function,))
 
-    def close(self, timeout: Optional[float]) -> None:
+    def close(self, timeout: float | None) -> None:
         self._check_process()
         # A signal handler may close the client while the interrupted call holds the mutex, which the producers' threads need.
         held = self._mutex._release_save() if self.core.unflushed and self._mutex._is_owned() else None
@@ -115,7 +113,7 @@ class Runner(BaseRunner):
     def run_at_exit(self, flow: Flow[None]) -> None:
         self.run(flow)
 
-    def _drive(self, flow: Flow[T], cleanups: Cleanups) -> T:
+    def _drive[T](self, flow: Flow[T], cleanups: Cleanups) -> T:
         outcome = None
         step: Any
         try:

@@ -7,13 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Union
+from typing import Any, NamedTuple, NoReturn, Self
 
 from ._codec import Text, i64, u64
 from ._types import EVERYTHING, Consistency, Filter, Items, KeyRange, Keys, Order, Scan
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 OPERATION_BYTES = 48
 """What an operation adds to the size of a transaction, besides its keys and values."""
@@ -94,7 +91,7 @@ class CounterIs(NamedTuple):
         return _undecided()
 
 
-Condition = Union[ValueIs, VersionIs, CreateRevisionIs, ModRevisionIs, Holds, ValuesAre, CounterIs]
+Condition = ValueIs | VersionIs | CreateRevisionIs | ModRevisionIs | Holds | ValuesAre | CounterIs
 
 
 class Value:
@@ -309,7 +306,7 @@ class Append(NamedTuple):
     life: u64 = 0
 
 
-Operation = Union[If, Require, Put, Delete, Add, Read, PutSequential, Advance, Append]
+Operation = If | Require | Put | Delete | Add | Read | PutSequential | Advance | Append
 
 
 def flatten(operations: Iterable[Operation]) -> Iterator[Operation]:
@@ -382,4 +379,4 @@ class Created(NamedTuple):
     key: bytes
 
 
-Result = Union[Done, Decided, DeletedCount, Added, Found, Created]
+Result = Done | Decided | DeletedCount | Added | Found | Created

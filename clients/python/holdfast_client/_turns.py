@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from typing import Optional
 
 SLICE_SECONDS = 0.05
 """How long calls may run in one iteration. A keep-alive takes about five iterations, and has at least 2/3 s."""
@@ -36,7 +35,7 @@ class Turns:
         """Whether a woken call found the slice used up, and waits for the next iteration."""
         self._is_scheduled = False
 
-    def enqueue(self, is_new: bool) -> Optional[asyncio.Future[None]]:
+    def enqueue(self, is_new: bool) -> asyncio.Future[None] | None:
         """Returns `None` if a call may run now. Otherwise the call must await the future, and then `await_slice`.
 
         This is no coroutine, because all calls of a burst pass here in one iteration, and each object adds to that time.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Annotated, NamedTuple, Optional, Union
+from typing import Annotated, NamedTuple
 
 from ._codec import Codec, Text, codec_of, to_bytes, u32, u64
 
@@ -32,7 +32,7 @@ class KeyRange(NamedTuple):
     """
 
     start: Text = b""
-    end: Optional[Text] = None
+    end: Text | None = None
 
     @classmethod
     def all(cls) -> KeyRange:
@@ -79,11 +79,11 @@ class OpenRange(KeyRange):
 _RANGE = codec_of(KeyRange)
 
 
-def range_of(keys: Union[str, bytes, KeyRange]) -> KeyRange:
+def range_of(keys: str | bytes | KeyRange) -> KeyRange:
     return keys if isinstance(keys, KeyRange) else KeyRange.key(keys)
 
 
-Keys = Annotated[Union[str, bytes, KeyRange], Codec(lambda out, keys: _RANGE.write(out, range_of(keys)), _RANGE.read)]
+Keys = Annotated[str | bytes | KeyRange, Codec(lambda out, keys: _RANGE.write(out, range_of(keys)), _RANGE.read)]
 """A single key or a `KeyRange`."""
 
 
@@ -138,7 +138,7 @@ class Item(NamedTuple):
     value: bytes
 
     @property
-    def expires(self) -> Optional[float]:
+    def expires(self) -> float | None:
         """When the key's TTL expires, in seconds since the Unix epoch, or `None` if the key has no TTL."""
         return (self.end ^ TIMED) / 1000 if self.end & TIMED else None
 
@@ -154,7 +154,7 @@ class KeyChange(NamedTuple):
     """One version in the history of a key: the revision of the change, and the new item or `None` for a deletion."""
 
     revision: u64
-    item: Optional[Item]
+    item: Item | None
 
 
 class ChangePosition(NamedTuple):
@@ -182,9 +182,9 @@ class Event(NamedTuple):
     user: str
     """The user who made the change. Empty without authentication, for changes by the cluster, and for `Client.mirror`'s initial keys."""
     key: bytes
-    item: Optional[Item]
+    item: Item | None
     """The new item, or `None` if the key was deleted."""
-    previous: Optional[Item]
+    previous: Item | None
     """The item before the change, if the watch was created with `previous=True` and the key existed."""
 
 
@@ -218,7 +218,7 @@ def record_key(prefix: Text, position: int) -> bytes:
     return to_bytes(prefix) + f"{position:0{POSITION_DIGITS}d}".encode()
 
 
-def record_position(prefix: Text, key: Text) -> Optional[int]:
+def record_position(prefix: Text, key: Text) -> int | None:
     """Returns the position of the record with this key, or `None` if the key is not a record of `prefix`."""
     prefix, key = to_bytes(prefix), to_bytes(key)
     digits = key[len(prefix) :]

@@ -6,7 +6,8 @@ exiting therefore either store each accepted message, or report it.
 
 from __future__ import annotations
 
-from typing import Callable, Optional, Protocol
+from collections.abc import Callable
+from typing import Protocol
 
 from ._messages import Certainty
 from ._steps import Flow
@@ -63,7 +64,7 @@ class Unflushed:
         for producer in list(self._producers):
             producer.stop()
 
-    def error(self) -> Optional[HoldfastError]:
+    def error(self) -> HoldfastError | None:
         """One error that counts the messages of all producers, or `None` if all messages are stored."""
         errors = [producer.unsent_error() for producer in list(self._producers)]
         if not errors:

@@ -8,7 +8,6 @@ older connections. Both resume from the watcher's position, so the task can swit
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Optional, Union
 
 from . import _messages as messages
 from ._calls import RangeStream, Stream
@@ -34,7 +33,7 @@ class ProgressRequest:
 
     def __init__(self) -> None:
         self.is_done = False
-        self.revision: Optional[int] = None
+        self.revision: int | None = None
         """The reported revision; `None` if the request failed."""
 
 
@@ -44,28 +43,28 @@ class Receiver:
     def __init__(self) -> None:
         self.process = current_process()
         self.is_done = False
-        self.error: Optional[HoldfastError] = None
-        self.subscription: Optional[Subscription] = None
+        self.error: HoldfastError | None = None
+        self.subscription: Subscription | None = None
         """The open stream, if any."""
-        self.progress: Optional[ProgressRequest] = None
+        self.progress: ProgressRequest | None = None
         """The progress request that the background receiver has yet to send on the watch stream."""
 
 
 class WatchStream(Stream[Event]):
     """The events of a watch. Each request resumes from the previous response's position, so any node can serve it."""
 
-    def __init__(self, core: Core, timeout: Optional[float], watch: messages.Watch) -> None:
+    def __init__(self, core: Core, timeout: float | None, watch: messages.Watch) -> None:
         super().__init__(core, timeout)
         self._watch = watch
         self._before = watch.after
         """The position before the first event in `ready`."""
-        self._keys: Optional[RangeStream] = None
+        self._keys: RangeStream | None = None
         """The range read of the existing keys, which `Client.mirror` delivers before any change. `None` if no such read is pending."""
         self._ready_bytes = 0
         """The approximate size of the events in `ready`."""
-        self._progress_target: Optional[int] = None
+        self._progress_target: int | None = None
         """A revision that `request_progress` has reported but the watch has not reached yet. `next` catches up to it without waiting."""
-        self._receiver: Optional[Receiver] = None
+        self._receiver: Receiver | None = None
         self._changed = Signal()
         self._closed = Signal()
 
@@ -85,7 +84,7 @@ class WatchStream(Stream[Event]):
         self._closed.notify()
         self._changed.notify()
 
-    def upto(self) -> Optional[ChangePosition]:
+    def upto(self) -> ChangePosition | None:
         """The position up to which all events were consumed. `None` while `Client.mirror` is still delivering the existing keys."""
         if not self.ready or self._before is None:
             return None if self.ready or self._keys else self._watch.after
@@ -107,7 +106,7 @@ class WatchStream(Stream[Event]):
             yield from self._wait(float("inf"))
         return not self._closed.was_notified
 
-    def next(self, wait: Optional[float]) -> Flow[list[Event]]:
+    def next(self, wait: float | None) -> Flow[list[Event]]:
         """Returns the next batch of events.
 
         The batch is empty if `wait` seconds pass without a change, or if `Client.mirror` finds no existing keys. It is also empty
@@ -130,7 +129,7 @@ class WatchStream(Stream[Event]):
         if not self.ready and not self._closed.was_notified:
             yield from self._refresh()
 
-    def request_progress(self, timeout: Optional[float]) -> Flow[int]:
+    def request_progress(self, timeout: float | None) -> Flow[int]:
         """Returns the cluster's current revision (linearizable). Also fetches the events up to that revision, if the buffer has room."""
         self._check_open()
         until = self._core.until(self._timeout if timeout is None else timeout)
@@ -168,7 +167,7 @@ class WatchStream(Stream[Event]):
         self.ready.clear()
         return events
 
-    def _running(self) -> Optional[Receiver]:
+    def _running(self) -> Receiver | None:
         receiver = self._receiver
         return receiver if receiver and not receiver.is_done and receiver.process.is_current() else None
 
@@ -217,7 +216,7 @@ class WatchStream(Stream[Event]):
                     raise
                 yield Wait(min(until, core.now + POLL_SECONDS), self._changed)
 
-    def _stream_progress(self, until: float) -> Flow[Optional[int]]:
+    def _stream_progress(self, until: float) -> Flow[int | None]:
         """Asks for the current revision on the open watch stream. Returns `None` if there is no stream or the request fails."""
         core, receiver = self._core, self._running()
         subscription = receiver.subscription if receiver else None
@@ -260,13 +259,11 @@ class WatchStream(Stream[Event]):
             receiver.is_done = True
             self._changed.notify()
 
-    def _consume(
-        self, receiver: Receiver, subscription: Subscription, after: Optional[ChangePosition]
-    ) -> Flow[tuple[Optional[Error], int]]:
+    def _consume(self, receiver: Receiver, subscription: Subscription, after: ChangePosition | None) -> Flow[tuple[Error | None, int]]:
         """Buffers the events of a watch stream that began at `after`. Returns the stream's error, if any, and the number of batches."""
         core, frames = self._core, 0
         until = core.until(self._timeout) + STREAM_SILENCE_SECONDS
-        progress: Optional[ProgressRequest] = None
+        progress: ProgressRequest | None = None
         while not self._closed.was_notified and not core.closed and not self._is_full():
             if receiver.progress and not progress:
                 progress, receiver.progress = receiver.progress, None
@@ -300,9 +297,7 @@ class WatchStream(Stream[Event]):
         assert isinstance(reply, Events)
         self._apply(reply, after)
 
-    def _request(
-        self, until: float, wait: bool, awaits_login: bool = True
-    ) -> Flow[tuple[Union[Events, Subscription], Optional[ChangePosition]]]:
+    def _request(self, until: float, wait: bool, awaits_login: bool = True) -> Flow[tuple[Events | Subscription, ChangePosition | None]]:
         """Requests events from the watch's current position. Returns the reply and the position that the request used.
 
         With `wait`, the request is a long poll or opens a stream; for a stream, the reply is a `Subscription`. The time for which a
@@ -317,7 +312,7 @@ class WatchStream(Stream[Event]):
             after, is_first = watch.after, False
             return watch
 
-        expected: tuple[type[Union[Events, Subscription]], ...] = (Events, Subscription)
+        expected: tuple[type[Events | Subscription], ...] = (Events, Subscription)
         lane = Lane.WATCH if wait else None
         while True:
             hold = WAIT_SECONDS if wait and is_first else 0.0
@@ -335,7 +330,7 @@ class WatchStream(Stream[Event]):
                     # Start a new deadline for the retry, because the node may have held the long poll beyond the original one.
                     until = self._core.until(self._timeout)
 
-    def _apply(self, reply: Events, after: Optional[ChangePosition]) -> bool:
+    def _apply(self, reply: Events, after: ChangePosition | None) -> bool:
         """Buffers a reply's events and advances the watch. `after` is the request's position. Returns `False` if a retry is needed."""
         position, events = self._watch.after, reply.events
         if position is not None and position != after:

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import AsyncIterable, AsyncIterator, Generator, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, Union, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from . import _client as threads
 from . import _log_client as logs
@@ -45,17 +45,9 @@ from ._messages import LockStatus
 from ._tasks import Runner
 from ._types import Event, KeyChange, RangeItem, Record
 
-M = TypeVar("M", bound=Text)
-T = TypeVar("T")
-
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
 
-    from typing_extensions import Concatenate, ParamSpec, Self
-
-    P = ParamSpec("P")
-
-    class _awaited(Generic[P, T]):
+    class _awaited[**P, T]:
         @overload
         def __init__(self, method: Callable[Concatenate[Any, P], T], *, is_cleanup: bool = False) -> None: ...
         @overload
@@ -63,7 +55,7 @@ if TYPE_CHECKING:
         def __init__(self, method: Any, kind: Any = None, *, is_cleanup: bool = False) -> None: ...
         def __get__(self, owner: object, kind: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
 
-    class _returning(Generic[P, T]):
+    class _returning[**P, T]:
         def __init__(self, method: Callable[Concatenate[Any, P], object], kind: type[T]) -> None: ...
         def __get__(self, owner: object, kind: type) -> Callable[P, T]: ...
 
@@ -97,7 +89,7 @@ async def _await_turn(runner: Runner) -> None:
         await turns.await_slice()
 
 
-class Items(ItemsHandle[T]):
+class Items[T](ItemsHandle[T]):
     """An asynchronous iterator that fetches its results from the cluster one page at a time.
 
     Iteration raises `HoldfastError` if a page cannot be fetched. After a transient error such as `Unavailable`, iterate
@@ -135,7 +127,7 @@ class Watcher(WatcherHandle, Items[Event]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.close()
 
 
@@ -154,7 +146,7 @@ class Records(RecordsHandle, Items[Record]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.close()
 
 
@@ -184,10 +176,10 @@ class Producer(ProducerHandle):
     close = _awaited(logs.Producer.close)
 
     @overload
-    async def resume(self, messages: AsyncIterable[M]) -> AsyncIterator[M]: ...
+    async def resume[M: Text](self, messages: AsyncIterable[M]) -> AsyncIterator[M]: ...
     @overload
-    async def resume(self, messages: Iterable[M]) -> Iterator[M]: ...
-    async def resume(self, messages: Union[AsyncIterable[M], Iterable[M]]) -> Union[AsyncIterator[M], Iterator[M]]:
+    async def resume[M: Text](self, messages: Iterable[M]) -> Iterator[M]: ...
+    async def resume[M: Text](self, messages: AsyncIterable[M] | Iterable[M]) -> AsyncIterator[M] | Iterator[M]:
         """Skips the first `resumed_count` of `messages`, and returns an iterator over the rest, which is asynchronous if the input is.
 
         Call it before the first `send`. Raises `ConditionFailed` if the input is shorter, or if the skipped messages differ from those
@@ -210,7 +202,7 @@ class Producer(ProducerHandle):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if error is None or isinstance(error, Exception):
             with keep_original_error(error):
                 await _await_turn(self._runner)
@@ -250,7 +242,7 @@ class LogReader(LogReaderHandle):
         await self._runner.run(self._state.fix_end())
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.close()
 
 
@@ -351,7 +343,7 @@ class Lock(LockHandle):
         await self._runner.run(self._state.enter())
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with keep_original_error(error):
             await self.release()
 
@@ -378,7 +370,7 @@ class Leadership(LockHandle):
         await self._runner.run(self._state.enter())
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with keep_original_error(error):
             await self._runner.run(self._state.exit())
 
@@ -433,7 +425,7 @@ class Session(SessionHandle, Writer):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with keep_original_error(error):
             await self.close()
 
@@ -465,7 +457,7 @@ class Client(ClientHandle, Writer):
     lock_state = _awaited(threads.Client.lock_state)
     locks = _returning(threads.Client.locks, Items[LockStatus])
     revoke_lock = _awaited(threads.Client.revoke_lock)
-    observe = _returning(threads.Client.observe, Items[Optional[Leader]])
+    observe = _returning(threads.Client.observe, Items[Leader | None])
     watch = _awaited(threads.Client.watch, Watcher)
     mirror = _returning(threads.Client.mirror, Watcher)
     records = _returning(threads.Client.records, Records)
@@ -479,7 +471,7 @@ class Client(ClientHandle, Writer):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with log_if_masked(error):
             await self.close(timeout=self._timeout_after(error))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, Optional
+from typing import Any
 
 from ._messages import Certainty, Error
 
@@ -62,10 +62,10 @@ class HoldfastError(Exception):
     """
 
     unsent_messages = 0
-    last_position: Optional[int] = None
+    last_position: int | None = None
 
     def __init__(
-        self, message: str, code: int = Code.INTERNAL, certainty: Certainty = Certainty.NOT_DONE, retry_after: Optional[float] = None
+        self, message: str, code: int = Code.INTERNAL, certainty: Certainty = Certainty.NOT_DONE, retry_after: float | None = None
     ) -> None:
         super().__init__(message)
         self.message = message

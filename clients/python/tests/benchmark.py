@@ -10,12 +10,12 @@ import asyncio
 import importlib
 import sys
 import time
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from statistics import median
-from typing import Any, Callable
+from typing import Any
 
 from nodes import LINK_BITS, PROGRAM, LinkedCluster
 

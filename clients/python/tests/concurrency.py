@@ -9,8 +9,8 @@ import multiprocessing
 import pickle
 import tempfile
 import unittest
-from collections.abc import Iterable
-from typing import Any, Callable
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from support import CLUSTERS
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import sys
 import unittest
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,7 @@ WAITING_CLASSES = ("EveryAwaitPoint", "TaskFailover", "TaskStreams", "SlowLink",
 class EagerLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__()
-        self.set_task_factory(vars(asyncio)["eager_task_factory"])
+        self.set_task_factory(asyncio.eager_task_factory)
 
 
 def load_tests(loader: unittest.TestLoader, *_: object) -> unittest.TestSuite:
@@ -44,8 +43,6 @@ async def is_eager() -> bool:
 
 
 if __name__ == "__main__":
-    if not hasattr(asyncio, "eager_task_factory"):
-        sys.exit(f"eager tasks need Python 3.12 or later, but this is {sys.version.split()[0]}")
     with mock.patch("asyncio.events.new_event_loop", EagerLoop), mock.patch("asyncio.new_event_loop", EagerLoop):
         assert asyncio.run(is_eager()), "asyncio.run no longer creates its loop with asyncio.events.new_event_loop"
         unittest.main()

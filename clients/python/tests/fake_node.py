@@ -6,8 +6,9 @@ import socket
 import threading
 import time
 import unittest
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Callable
+from typing import Any
 
 import support  # noqa: F401 (finds the package)
 

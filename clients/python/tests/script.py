@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from random import Random
-from typing import Any, Callable, Optional, TypeVar, Union
+from typing import Any
 
 import support  # noqa: F401 (finds the package)
 
@@ -15,13 +15,11 @@ from holdfast_client._sessions import SessionState
 from holdfast_client._steps import Callback, Flow, Send, Undo, Wait
 from holdfast_client.errors import Code
 
-T = TypeVar("T")
-
 BROKEN = m.Error(Code.UNAVAILABLE, m.Certainty.UNKNOWN, "the connection broke")
 REFUSED = m.Error(Code.UNAVAILABLE, m.Certainty.NOT_DONE, "connection refused")
 NO_STATUS = m.Error(Code.PERMISSION_DENIED, m.Certainty.NOT_DONE, "no status")
 
-Answer = Union[Any, Callable[[], Any]]
+Answer = Any | Callable[[], Any]
 
 
 def advance(flow: Flow[Any], outcome: Any = None) -> Any:
@@ -35,7 +33,7 @@ def advance(flow: Flow[Any], outcome: Any = None) -> Any:
 class Script:
     """Runs the client's calls against a list of scripted responses, and records the requests that they send."""
 
-    def __init__(self, *endpoints: str, timeout: Optional[float] = 5.0) -> None:
+    def __init__(self, *endpoints: str, timeout: float | None = 5.0) -> None:
         self.core = Core(endpoints or ("a:1", "b:1", "c:1"), timeout, None, Random(1))
         self.core.now = 1000.0
         self.sent: list[tuple[str, Any]] = []
@@ -46,7 +44,7 @@ class Script:
         self.runs_background = False
         """Whether queued background work runs to completion as soon as the call under test waits."""
 
-    def play(self, flow: Flow[T], responses: Iterable[Answer]) -> T:
+    def play[T](self, flow: Flow[T], responses: Iterable[Answer]) -> T:
         """Runs a call's generator to completion with scripted `responses`. Fails if they run out, or if a list of them is not used up."""
         left, outcome = iter(responses), None
         while True:

@@ -14,11 +14,11 @@ import sys
 import threading
 import time
 import unittest
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
-from typing import Any, Callable, Optional, TypeVar
+from typing import Any
 from unittest import mock
 
 from nodes import PACKAGE, LinkedCluster, SmallCluster, StableCluster
@@ -32,8 +32,6 @@ from holdfast_client import Client, KeyRange, _core, _locks, _platform, _protoco
 
 __all__ = ["PACKAGE", "ROOT"]
 
-C = TypeVar("C", bound=Cluster)
-T = TypeVar("T")
 
 GOLDEN = ROOT / "protocol" / "tests" / "golden"
 TIMEOUT = 30.0
@@ -94,7 +92,7 @@ def extra(module: str) -> Any:
     return importlib.import_module(module)
 
 
-def program_environment(endpoints: Optional[str] = None) -> dict[str, str]:
+def program_environment(endpoints: str | None = None) -> dict[str, str]:
     """The environment for a Python program that uses this package and `endpoints`, by default the shared cluster."""
     path = os.pathsep.join(filter(None, [str(PACKAGE), os.environ.get("PYTHONPATH")]))
     return {**os.environ, "PYTHONPATH": path, "HOLDFAST_ENDPOINTS": endpoints or cluster().endpoints}
@@ -118,7 +116,7 @@ def linked_cluster() -> LinkedCluster:
     return _launched(LinkedCluster())
 
 
-def _launched(nodes: C) -> C:
+def _launched[C: Cluster](nodes: C) -> C:
     return CLUSTERS.enter_context(nodes.running())
 
 
@@ -142,7 +140,7 @@ def connect_async(test: unittest.IsolatedAsyncioTestCase, endpoints: str) -> aio
     return client
 
 
-def in_threads(count: int, function: Callable[[int], T]) -> list[T]:
+def in_threads[T](count: int, function: Callable[[int], T]) -> list[T]:
     """Calls `function` with each number below `count`, in threads that start together."""
     start = threading.Barrier(count)
 

@@ -7,7 +7,8 @@ import itertools
 import logging
 import threading
 import unittest
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 from unittest import mock
 
 from fake_node import GOT, Node, healthy

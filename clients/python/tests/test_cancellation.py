@@ -7,9 +7,9 @@ import itertools
 import os
 import threading
 import unittest
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from random import Random
-from typing import Any, Callable
+from typing import Any
 
 from concurrency import concurrently
 from fake_node import Node, healthy

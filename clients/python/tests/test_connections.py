@@ -11,7 +11,7 @@ import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, Optional
+from typing import Any
 from unittest import mock
 
 from fake_node import GOT, WELCOME, Node, healthy, silent_on
@@ -145,7 +145,7 @@ class Connections(unittest.TestCase):
     def test_cancelled_call_leaves_its_connection_usable(self) -> None:
         node = Node(self, silent_on(m.Put))
 
-        async def cancel() -> Optional[Item]:
+        async def cancel() -> Item | None:
             async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
                 await client.get("city")
                 put = asyncio.create_task(client.put("city", "Bonn"))

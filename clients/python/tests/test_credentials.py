@@ -10,7 +10,6 @@ import tempfile
 import threading
 import unittest
 from contextlib import suppress
-from typing import Optional
 from unittest import mock
 
 from support import (
@@ -42,7 +41,7 @@ class CertificateAuthorities(InDirectory):
         self.write("config", b"[req]\ndistinguished_name=name\n[name]\n[ca]\nbasicConstraints=CA:true\n[node]\nsubjectAltName=DNS:node\n")
         self.issue("root", "ca", None)
 
-    def issue(self, name: str, section: str, issuer: Optional[str]) -> None:
+    def issue(self, name: str, section: str, issuer: str | None) -> None:
         """Creates a certificate without the key usage extension, as a plain `openssl req -x509` does."""
         key = f"-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -subj /CN={name}"
         signer = f"-CA {issuer}.crt -CAkey {issuer}.key -CAcreateserial" if issuer else f"-signkey {name}.key"

@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import threading
 import unittest
-from typing import Optional
 
 from script import BROKEN, Script
 from support import (
@@ -169,7 +168,7 @@ class Elections(ClusterTest):
             session.close()
             self.assertEqual(self.values(observer, 1), [None])
 
-    def values(self, observer: Items[Optional[Leader]], count: int) -> list[Optional[bytes]]:
+    def values(self, observer: Items[Leader | None], count: int) -> list[bytes | None]:
         return [leader and leader.value for leader in itertools.islice(observer, count)]
 
 

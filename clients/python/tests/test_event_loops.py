@@ -6,7 +6,8 @@ import asyncio
 import itertools
 import unittest
 import warnings
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 
 from fake_node import Node, healthy
 from support import (

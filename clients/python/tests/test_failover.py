@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import unittest
-from typing import Callable
+from collections.abc import Callable
 
 from concurrency import concurrently
 from support import (

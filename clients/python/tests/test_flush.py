@@ -8,7 +8,6 @@ import subprocess
 import sys
 import unittest
 from contextlib import suppress
-from typing import Optional
 from unittest import mock
 
 from concurrency import concurrently
@@ -37,7 +36,7 @@ async def produce_async(name):
 """
 
 
-def node_that_answers_batches_with(test: unittest.TestCase, answer: Optional[m.Error]) -> Node:
+def node_that_answers_batches_with(test: unittest.TestCase, answer: m.Error | None) -> Node:
     def respond(request: object) -> object:
         if not isinstance(request, m.LogWrite):
             return m.Pong()
@@ -133,7 +132,7 @@ class Exit(unittest.TestCase):
     def setUp(self) -> None:
         set_deadline(self)
 
-    def run_program(self, program: str, endpoints: Optional[str] = None) -> tuple[int, str]:
+    def run_program(self, program: str, endpoints: str | None = None) -> tuple[int, str]:
         """Returns the exit code and the standard error."""
         command, environment = [sys.executable, "-c", program], program_environment(endpoints)
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=3 * TIMEOUT, check=False)

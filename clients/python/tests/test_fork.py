@@ -11,8 +11,8 @@ import sys
 import tempfile
 import threading
 import unittest
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Callable
 
 from fake_node import Node
 from forking import Child

@@ -7,8 +7,9 @@ import itertools
 import signal
 import threading
 import warnings
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 from interrupting import interrupt_at

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import unittest
-from typing import Callable
+from collections.abc import Callable
 
 from support import (
     cluster,

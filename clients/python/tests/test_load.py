@@ -8,9 +8,9 @@ import subprocess
 import sys
 import threading
 import unittest
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Callable
+from typing import Any
 from unittest import mock
 
 from concurrency import concurrently

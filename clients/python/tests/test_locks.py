@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import threading
 import unittest
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Callable
 
 from concurrency import concurrently
 from script import BROKEN, Script, advance

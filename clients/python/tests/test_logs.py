@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from concurrency import concurrently
@@ -243,7 +243,7 @@ class Readers(LogTest):
         time.sleep(0.5)
         self.log.append("c")
         last = drain(self.log.reader())[-1]
-        since = datetime.fromtimestamp(last.time_ms / 1000, timezone.utc)
+        since = datetime.fromtimestamp(last.time_ms / 1000, UTC)
         self.assertEqual(values_of(drain(self.log.reader(positions[1]))), [b"b", b"c"])
         self.assertEqual(values_of(drain(self.log.reader(since))), [b"c"])
         self.log.move_consumer("billing", since)
@@ -263,7 +263,7 @@ class Readers(LogTest):
 
     def test_unresolved_position_is_not_a_start(self) -> None:
         # It was 0, so a program that saved it replayed the whole log.
-        position = self.log.reader(datetime.now(timezone.utc)).position
+        position = self.log.reader(datetime.now(UTC)).position
         self.assertRaisesRegex(ValueError, "has not found its start", self.log.reader, position)
         self.assertRaisesRegex(ValueError, "has not found its start", self.log.move_consumer, "billing", position)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import unittest
-from typing import Callable, Optional
+from collections.abc import Callable
 
 import support  # noqa: F401 (finds the package)
 
@@ -38,7 +38,7 @@ class Simulation:
             self.now, _, action = heapq.heappop(self._events)
             action()
 
-    def call(self, reply_bytes: int, timeout: float, cancel_after: Optional[float] = None, timeout_max: float = 0.0) -> None:
+    def call(self, reply_bytes: int, timeout: float, cancel_after: float | None = None, timeout_max: float = 0.0) -> None:
         queue, ticket = self.queue, Ticket(self.queue, 1, 40, self.now + timeout, timeout)
         ticket.until_max = self.now + max(timeout, timeout_max)
 
@@ -69,7 +69,7 @@ class Simulation:
 
 
 class Overload(unittest.TestCase):
-    def share_of_capacity(self, reply_bytes: int, timeout: float, cancel_after: Optional[float] = None, timeout_max: float = 0.0) -> float:
+    def share_of_capacity(self, reply_bytes: int, timeout: float, cancel_after: float | None = None, timeout_max: float = 0.0) -> float:
         simulation, capacity = Simulation(RequestQueue(READS_INITIAL)), RATE / reply_bytes
         for number in range(int(2 * capacity * 60)):
             simulation.at(number / capacity / 2, lambda: simulation.call(reply_bytes, timeout, cancel_after, timeout_max))

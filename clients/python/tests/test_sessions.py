@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import unittest
-from typing import Any, Callable
+from collections.abc import Callable
+from typing import Any
 
 from script import BROKEN, REFUSED, Script, advance
 from support import (

@@ -16,8 +16,9 @@ import threading
 import time
 import unittest
 import warnings
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Callable
+from typing import Any
 
 from forking import Child
 from interrupting import interrupt_at

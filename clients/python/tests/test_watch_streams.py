@@ -8,7 +8,7 @@ import socket
 import threading
 import unittest
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Any
 from unittest import mock
 
 from concurrency import concurrently
@@ -145,7 +145,7 @@ class WatchNode(Node):
             self._send(key, DEFAULT_RESPONSES.get(type(request), m.Pong()))
         self._push()
 
-    def _read(self, after: Optional[ChangePosition]) -> Any:
+    def _read(self, after: ChangePosition | None) -> Any:
         if after and after.revision < self.compacted:
             return m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "compacted")
         events = [event for event in self._events if after and event.revision > after.revision]

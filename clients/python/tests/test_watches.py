@@ -6,7 +6,6 @@ import asyncio
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, repeat
-from typing import Optional
 
 from fake_node import Node
 from script import BROKEN, REFUSED, Script, advance
@@ -51,7 +50,7 @@ class Scripted(unittest.TestCase):
         watch = m.Watch("k", None, EventKind.ANY, False, False, False)
         self.stream = self.script.play(WatchStream(self.script.core, None, watch).open(), [BROKEN, m.Events(ChangePosition(4), False, ())])
 
-    def asked_after(self) -> list[Optional[ChangePosition]]:
+    def asked_after(self) -> list[ChangePosition | None]:
         return [watch.after for watch in self.script.messages()]
 
     def test_each_request_resumes_from_the_last_response(self) -> None:

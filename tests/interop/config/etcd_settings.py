@@ -2,11 +2,9 @@
 
 import random
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from interop.config.machine import AUTHORITIES, PKI
 
-T = TypeVar("T")
 Settings = dict[str, str]
 
 JWT_KEY, JWT_PUBLIC_KEY = PKI / "jwt.key", PKI / "jwt.pub"
@@ -62,7 +60,7 @@ class Generator:
         self.is_ordinary &= not is_taken
         return is_taken
 
-    def pick(self, *choices: T) -> T:
+    def pick[T](self, *choices: T) -> T:
         return self.rng.choice(choices)
 
     def weaken(self) -> None:

@@ -71,7 +71,7 @@ def answers(address: str, port: int, client: Client, greeting: Greeting) -> bool
         with connect(address, port, client) as connection, connection.makefile("rb") as reader:
             connection.sendall(greeting.request)
             return reader.read(len(greeting.reply)) == greeting.reply
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 
@@ -97,7 +97,7 @@ def accepts_handshake(address: str, port: int, client: Client) -> bool:
     """In TLS 1.3 the alert for a rejected certificate follows the handshake, so this reads until the server closes."""
     try:
         connection = connect(address, port, client)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
     with connection:
         try:

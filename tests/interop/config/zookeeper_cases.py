@@ -3,11 +3,9 @@
 import random
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from interop.config.machine import AUTHORITIES, PKI, Authority
 
-T = TypeVar("T")
 Setting = tuple[str, str]
 
 NETTY = "org.apache.zookeeper.server.NettyServerCnxnFactory"
@@ -121,7 +119,7 @@ class Server:
         self.is_ordinary &= not is_chosen
         return is_chosen
 
-    def pick(self, ordinary: Sequence[T], unusual: Sequence[T]) -> T:
+    def pick[T](self, ordinary: Sequence[T], unusual: Sequence[T]) -> T:
         return self.rng.choice(unusual if self.is_unusual() else ordinary)
 
     def true(self) -> str:

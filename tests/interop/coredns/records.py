@@ -33,7 +33,7 @@ def require_answer(code: str, *addresses: str) -> None:
     def is_answered() -> bool:
         try:
             response = dns.query.udp(dns.message.make_query(NAME, "A"), HOST, timeout=2, port=PORT)
-        except (dns.exception.Timeout, ConnectionRefusedError):
+        except dns.exception.Timeout, ConnectionRefusedError:
             return False
         answers = sorted(record.address for records in response.answer for record in records)
         return (response.rcode().name, answers) == (code, list(addresses))

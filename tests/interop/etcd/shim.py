@@ -121,7 +121,7 @@ def is_listening(record: Path) -> bool:
     try:
         host, _, port = record.read_text().rpartition(":")
         socket.create_connection((host, int(port)), timeout=1).close()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

@@ -49,7 +49,7 @@ class ControlPlane(ApiServer):
             response = connection.getresponse()
             if response.status == 200:
                 yield from map(json.loads, response)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             time.sleep(0.2)
         finally:
             connection.close()

@@ -131,12 +131,12 @@ class Ensemble(Servers):
         for rule in rules:
             run("ip", "rule", "del", "pref", "1", *rule, "blackhole")
 
-    def start_import(self, source: "Ensemble", *flags: str) -> Process:
+    def start_import(self, source: Ensemble, *flags: str) -> Process:
         """Starts a live import from `source`, which SIGUSR1 completes."""
         addresses = [f"--from={source.address(1, Port.ZOOKEEPER)}", f"--endpoints={','.join(self.addresses())}"]
         return Process("import", "holdfast", "import", "zookeeper", *addresses, *flags)
 
-    def replace(self, other: "Ensemble") -> None:
+    def replace(self, other: Ensemble) -> None:
         """Stops `other`, and restarts this ensemble on its client ports."""
         other.kill(*other.nodes)
         with self.killed(*self.nodes):
