@@ -19,7 +19,7 @@ from ._queue import PERIOD_SECONDS, Queues, Ticket
 from ._retries import NO_ATTEMPTS, RETRYABLE, TRY_ELSEWHERE, Attempts, call_failure, is_refusal, is_safe_to_retry
 from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
-from ._traffic import CONTROL_BYTES_MAX, DATA, LANES, READS, STATE_READS, Lane
+from ._traffic import CONTROL_BYTES_MAX, LANES, READS, STATE_READS, Lane
 from ._unflushed import Unflushed
 from ._waiters import Waiters
 from .errors import Code, HoldfastError, error_of
@@ -437,10 +437,10 @@ class Core:
         record, is_forwardable = type(message), self.now < self._forwarding_until
         if record is Part:
             requests = message.unfinished(is_forwardable)
-            return requests, DATA, Ticket(message.queue, len(requests), _size_of(requests), until, timeout, message.has_writes())
+            return requests, Lane.DATA, Ticket(message.queue, len(requests), _size_of(requests), until, timeout, message.has_writes())
         if followers and followers.unsent:
             requests = [encode_body(write, is_forwardable) for write in (message, *followers.unsent)]
-            return requests, DATA, Ticket(self.queues.writes, len(requests), _size_of(requests), until, timeout, True)
+            return requests, Lane.DATA, Ticket(self.queues.writes, len(requests), _size_of(requests), until, timeout, True)
         request = encode_body(message, is_forwardable)
         size = HEADER_BYTES + len(request.data)
         if lane or record in LANES:
@@ -450,7 +450,7 @@ class Core:
         queue = self.queues.writes
         if record in READS:
             queue = self.queues.stale_reads if getattr(message, "consistency", 0) else self.queues.reads
-        return (request,), DATA, Ticket(queue, 1, size, until, timeout, record not in READS)
+        return (request,), Lane.DATA, Ticket(queue, 1, size, until, timeout, record not in READS)
 
     def _wait_for_room(self, ticket: Ticket, message: Any, attempts: Attempts, began: float, cancel: Signal | None) -> Flow[None]:
         """Waits until the queue admits the ticket. Raises if the call can no longer meet its deadline."""

@@ -18,8 +18,6 @@ PASSWORD = 1
 TOKEN = 2
 """`PASSWORD` and `TOKEN` are the tags of the extension fields that carry credentials in the `Hello` message."""
 
-VERIFY_X509_PARTIAL_CHAIN = 0x80000
-"""The TLS verification flag that allows an intermediate CA as the trust anchor. The `ssl` module of Python 3.9 lacks it."""
 SECRET_FILE_BYTES_MAX = 64 * 1024
 
 
@@ -69,8 +67,9 @@ class Credentials:
     def _read(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self._cacert)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # Trust every certificate in the file, as the nodes do. The defaults of these flags changed in Python 3.13.
-        context.verify_flags = ssl.VerifyFlags((context.verify_flags | VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT)
+        # Trust every certificate in the file, as the nodes do. The default flags accept an intermediate CA as the trust anchor, but
+        # their strict mode rejects a CA without a key usage extension.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if self._cert:
             context.load_cert_chain(self._cert, self._key)
         return context

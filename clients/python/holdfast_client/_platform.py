@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-import queue
 import re
 import socket
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 ENDPOINTS_VARIABLE = "HOLDFAST_ENDPOINTS"
 DEFAULT_ENDPOINTS = "127.0.0.1:7400"
@@ -59,15 +57,6 @@ def prepare(connected: socket.socket) -> None:
     if TCP_NOTSENT_LOWAT is not None:
         with suppress(OSError):  # Some sandboxes do not implement the option.
             connected.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
-
-
-def new_mailbox() -> queue.SimpleQueue[Any]:
-    """Returns a queue whose `get` is safe with any timeout."""
-    mailbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
-    # Before Python 3.13, the first `get` recomputes its timeout before it blocks, and blocks forever if the timeout has passed by then.
-    with suppress(queue.Empty):
-        mailbox.get_nowait()
-    return mailbox
 
 
 def seconds_until(until: float) -> float | None:

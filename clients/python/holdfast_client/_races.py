@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from ._messages import Error
-from ._platform import new_mailbox
 from ._retries import ends_race
 from ._steps import Signal
 
@@ -23,7 +22,7 @@ def race[C: Closable](dial: Callable[[Signal | None], C | Error], delay: float, 
 
     `dial` takes a signal that aborts the attempt.
     """
-    results: queue.SimpleQueue[tuple[int, Any]] = new_mailbox()
+    results: queue.SimpleQueue[tuple[int, Any]] = queue.SimpleQueue()
     abort, is_over = Signal(), False
 
     def close_unclaimed() -> None:

@@ -23,14 +23,14 @@ from ._credentials import Credentials, code_of
 from ._frames import Body
 from ._links import Link
 from ._messages import Certainty, Error, Welcome
-from ._platform import CONNECT_SECONDS, new_mailbox, now, prepare, seconds_until, split_endpoint
+from ._platform import CONNECT_SECONDS, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
 from ._protocol import ConnectionState
 from ._queue import Ticket
 from ._races import race
 from ._steps import Rejected, Send, Signal, Unreachable
 from ._subscriptions import Action, Subscription
-from ._traffic import CONTROL, DATA
+from ._traffic import Lane
 from .errors import Code
 
 READ_BYTES = 64 * 1024
@@ -55,7 +55,7 @@ def _connect(address: str, until: float, link: Link) -> tuple[socket.socket, str
 
 def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     """Resolves a host name. A slow or dead DNS server cannot delay the caller beyond the deadline."""
-    results: queue.SimpleQueue[list[Any] | Exception] = new_mailbox()
+    results: queue.SimpleQueue[list[Any] | Exception] = queue.SimpleQueue()
 
     def resolve() -> None:
         try:
@@ -69,7 +69,7 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
         # Run the DNS lookup in its own thread, because it cannot be cancelled at the deadline.
         try:
             _thread.start_new_thread(resolve, ())
-        except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
+        except RuntimeError:  # The process is at its thread limit, or the interpreter is shutting down.
             resolve()
         try:
             found = results.get(timeout=max(0.001, until - now()))
@@ -313,7 +313,7 @@ class Pool:
         """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes a new connection's `Welcome` to `on_welcome`."""
         if step.stream and (subscription := self._subscribe(step.address, step.stream)):
             return subscription
-        key = step.address, step.lane is CONTROL
+        key = step.address, step.lane is Lane.CONTROL
         if connection := self._take_idle(key):
             return self._send_on(connection, key, step)
         self._close_stale()
@@ -324,8 +324,8 @@ class Pool:
         if isinstance(answer, Rejected) and answer.code == Code.TOO_MANY_REQUESTS:
             # The node is at its connection limit, so borrow a connection of the other kind. Data borrows only if it has no connection
             # to wait for, and a request that may wait never borrows, because it would block the keep-alives.
-            key = step.address, step.lane is not CONTROL
-            may_borrow = step.lane is CONTROL or (step.lane is DATA and not self._busy)
+            key = step.address, step.lane is not Lane.CONTROL
+            may_borrow = step.lane is Lane.CONTROL or (step.lane is Lane.DATA and not self._busy)
             if may_borrow and (connection := self._take_idle(key)):
                 return self._send_on(connection, key, step)
         return answer

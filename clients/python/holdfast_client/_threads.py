@@ -16,6 +16,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
+lazy import asyncio  # Slow to import, and rarely needed here.
 
 from ._calls import Reads, get_request
 from ._codec import Text
@@ -23,7 +24,7 @@ from ._core import Core
 from ._credentials import Credentials
 from ._frames import encode_body
 from ._messages import Got
-from ._platform import new_mailbox, now
+from ._platform import now
 from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._sockets import Pool
 from ._steps import Flow, Send, Wait
@@ -130,7 +131,7 @@ class Runner(BaseRunner):
     def _repair_mutex(self, is_nested: bool) -> None:
         """Releases the mutex if an interrupt left it held.
 
-        In Python 3.9, an interrupt can arrive just before a `with` block's `__exit__`.
+        A trace function, such as a debugger's, can raise an exception just before a `with` block's `__exit__`.
         """
         if not is_nested and self._mutex._is_owned():
             self._mutex.release()
@@ -145,7 +146,8 @@ class Runner(BaseRunner):
             try:
                 _thread.start_new_thread(self._run_spawned, ())
             except RuntimeError as problem:
-                # Python 3.12 cannot start threads in exit handlers. The work stays queued, and the next call to this method retries.
+                # The process is at its thread limit, or the interpreter is shutting down. The work stays queued, and the next call
+                # to this method retries.
                 if self.core.can_spawn and threading.main_thread().is_alive():
                     logging.getLogger(__package__).warning("cannot start a thread, so sessions may expire: %s", problem)
                 self.core.can_spawn = False
@@ -163,7 +165,7 @@ class Runner(BaseRunner):
     def _prepare(self, step: Any) -> Callable[[], Any]:
         """Returns a function that performs the blocking part of a wait or a callback. The caller runs it without holding the mutex."""
         if isinstance(step, Wait):
-            woken: queue.SimpleQueue[None] = new_mailbox()
+            woken: queue.SimpleQueue[None] = queue.SimpleQueue()
             wake = functools.partial(woken.put, None)
             self._subscribe(step, wake)
             return lambda: self._wait(step, woken, wake)
@@ -187,8 +189,6 @@ def _call_listener(function: Callable[[], object]) -> None:
     try:
         result = function()
         if inspect.isawaitable(result):
-            import asyncio  # Slow to import, and rarely needed here.
-
             asyncio.run(_await(result))
     except BaseException:  # Including `SystemExit`, which would end only this thread.
         logging.getLogger(__package__).exception(LISTENER_FAILED)

@@ -20,9 +20,6 @@ class Lane(IntEnum):
     """Watch streams and long polls."""
 
 
-DATA, CONTROL = Lane.DATA, Lane.CONTROL
-"""Aliases for hot paths. Before Python 3.12, looking up a member of an enum is slow."""
-
 LANES: dict[type, Lane] = {
     messages.SessionOpen: Lane.CONTROL,
     messages.SessionKeepAlive: Lane.CONTROL,

@@ -1,4 +1,4 @@
-"""Runs functions in forked children, as `multiprocessing` does by default on Linux before Python 3.14."""
+"""Runs functions in forked children, as pre-fork servers and the `fork` start method of `multiprocessing` do."""
 
 from __future__ import annotations
 

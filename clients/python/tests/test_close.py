@@ -101,7 +101,6 @@ asyncio.run(client.lock("exit/asyncio", ttl=600).acquire())
                 self.assertEqual(self.held("unsafe exit"), [b"unsafe exit"])
 
     def test_exit_handler_can_lock_and_write(self) -> None:
-        # Regression: Python 3.12.1 starts no threads in exit handlers, and the keep-alive raised RuntimeError.
         errors = self.run_program("""
 @atexit.register
 def say_goodbye():

@@ -9,7 +9,6 @@ import socket
 import threading
 import unittest
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 from unittest import mock
@@ -29,7 +28,6 @@ from holdfast_client import _messages as m
 from holdfast_client._frames import encode_body, encode_frame
 from holdfast_client._platform import now
 from holdfast_client._protocol import ConnectionState
-from holdfast_client._steps import Flow, Wait
 from holdfast_client._streams import Call, Connection
 
 
@@ -217,17 +215,6 @@ class AsyncConnections(unittest.IsolatedAsyncioTestCase):
         self.connection.data_received(encode_frame(call.first_id, encode_body(m.PutDone(9))))
         self.assertEqual(await asyncio.wait_for(waiting, TIMEOUT), [m.PutDone(9)])
         self.assertIsNotNone(self.connection.state.ended)
-
-
-class Waits(unittest.TestCase):
-    def test_very_short_wait_of_a_thread_ends(self) -> None:
-        # Regression: before Python 3.13, a retry with a backoff of a few microseconds could block forever.
-        def wait_briefly() -> Flow[None]:
-            for number in range(5000):
-                yield Wait(now() + number * 1e-8)
-
-        with ThreadPoolExecutor(1) as pool, Client("127.0.0.1:1") as client:
-            pool.submit(client._runner.run, wait_briefly()).result(TIMEOUT)
 
 
 class Interrupts(unittest.TestCase):

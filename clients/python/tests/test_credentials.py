@@ -64,13 +64,12 @@ class CertificateAuthorities(InDirectory):
         client.do_handshake()
 
     def test_intermediate_ca_is_trusted_without_its_root(self) -> None:
-        # Regression: before Python 3.13, the TLS handshake failed with "unable to get issuer certificate".
         self.issue("intermediate", "ca", "root")
         self.issue("node", "node", "intermediate")
         self.handshake("intermediate")
 
     def test_root_without_key_usage_is_trusted(self) -> None:
-        # Regression: since Python 3.13, the TLS handshake failed with "CA cert does not include key usage extension".
+        # Regression: with the default verification flags, the TLS handshake failed with "CA cert does not include key usage extension".
         self.issue("node", "node", "root")
         self.handshake("root")
 
