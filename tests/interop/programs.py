@@ -61,7 +61,7 @@ def python_environment(name: str = "etcd") -> Path:
                 archive.extractall(sources, filter="data")
             Path(str(path).removesuffix(".tar.gz")).rename(sources / path.name.partition("-")[0])
 
-    return cached(f"python-{digest(requirements.read_text())}", install)
+    return cached(f"python-{digest(requirements.read_text())}-{sys.implementation.cache_tag}", install)
 
 
 def rust_client_tests() -> list[Path]:
