@@ -1,7 +1,5 @@
 """Real nodes for the scenarios. They are started and stopped in threads, because a blocked event loop would stall every proxy."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

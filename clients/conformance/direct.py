@@ -1,7 +1,5 @@
 """The requests that the runner sends to a node itself, without the library under test."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The runner's side of the line protocol: a driver process that executes calls concurrently."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

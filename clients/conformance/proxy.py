@@ -5,8 +5,6 @@ addresses even on a shared cluster. It reads frame headers, and of the bodies on
 to track watches, to lower limits in the handshake, and to inspect or corrupt the first batch of a log's page.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import socket

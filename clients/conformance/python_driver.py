@@ -3,8 +3,6 @@
 Each operation is written once, as a coroutine. With the threaded client it never suspends, and runs in its own thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -4,8 +4,6 @@ No watch may end or miss a write, no lock with a session TTL of 60 s may be lost
 or revoked credential must write nothing, and must lose its lock within the TTL. The three kinds of credentials rotate in parallel.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

@@ -1,7 +1,5 @@
 """Runs the client conformance scenarios against real nodes, with every driver."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Executes the steps of one scenario with one driver. README.md describes the format."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -4,8 +4,6 @@ Every client must read from the learner in under 5 ms, and get no stale read onc
 bound. Leadership must return to the preferred node within a minute of its recovery.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

@@ -1,7 +1,5 @@
 """A node that enforces permissions, and its users. The manual is the only source of their permissions."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The architectures of a release, and how a Debian or Ubuntu machine builds and runs the programs of each."""
 
-from __future__ import annotations
-
 import platform
 import shutil
 from dataclasses import dataclass

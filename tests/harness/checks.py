@@ -1,7 +1,5 @@
 """Assertions, waiting for conditions, and reports of results."""
 
-from __future__ import annotations
-
 import sys
 import time
 import traceback

@@ -1,7 +1,5 @@
 """A local cluster of holdfast nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Debian packages of another architecture, without adding it to this machine's package database."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The settings come from the last stage of deploy/docker/Dockerfile, and `layer` r
 The same inputs give the same bytes.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """A real kube-apiserver with its controllers, and a small client for its API. It must run inside a sandbox."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

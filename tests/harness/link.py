@@ -1,7 +1,5 @@
 """A network link with latency, for clusters across sites."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

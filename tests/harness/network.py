@@ -1,7 +1,5 @@
 """Free addresses, HTTP probes and certificates."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

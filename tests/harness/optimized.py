@@ -3,8 +3,6 @@
 The compiler optimizes code that the training never runs for size, so the training must include every path whose speed matters.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Commands, and background processes with logs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

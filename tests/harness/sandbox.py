@@ -3,8 +3,6 @@
 The command can therefore use fixed ports and paths, reaches only loopback, and leaves no process or mount behind.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

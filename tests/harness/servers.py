@@ -1,7 +1,5 @@
 """A group of local servers that elect a leader: holdfast nodes, etcd members or a ZooKeeper ensemble."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """Builds holdfast's programs, and downloads other programs from their registries into a cache under the target directory."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

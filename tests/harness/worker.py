@@ -1,7 +1,5 @@
 """Load from a background thread."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 The speed rows need `redis-server` on the PATH, and `pip install redis hiredis`. HOLDFAST names the server binary.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import importlib

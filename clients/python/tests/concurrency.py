@@ -3,8 +3,6 @@
 A module opts in with `load_tests = concurrently(CLASS, ...)`. A class or test that is named on the command line still runs in the main process.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import pickle
 import tempfile

@@ -3,8 +3,6 @@
 An eager task starts inside `create_task`. With such tasks, producers and readers used to hang, and sessions expired.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import unittest

@@ -1,7 +1,5 @@
 """A fake node on a real socket, for replies and failures that a real node does not produce on demand."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Runs functions in forked children, as pre-fork servers and the `fork` start method of `multiprocessing` do."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import warnings

@@ -1,7 +1,5 @@
 """Raises `KeyboardInterrupt` at a chosen line of the client, as a signal handler does at a random one."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A TCP proxy that limits the rate of all its connections together, like a slow network link."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

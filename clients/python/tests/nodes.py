@@ -1,7 +1,5 @@
 """Finds the package and the harness in the checkout, and configures real nodes for the tests and the benchmark."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

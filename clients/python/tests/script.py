@@ -1,7 +1,5 @@
 """Runs the client's I/O-free logic against scripted responses, without sockets and with a simulated clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from random import Random
 from typing import Any

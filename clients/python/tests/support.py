@@ -1,7 +1,5 @@
 """Shared test setup: real clusters, base classes with a client, and the package from the checkout."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import functools

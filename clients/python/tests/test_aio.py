@@ -1,7 +1,5 @@
 """The asyncio client against a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import unittest
 

@@ -1,7 +1,5 @@
 """Appends and record readers, with threads and with asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import unittest

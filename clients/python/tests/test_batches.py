@@ -1,7 +1,5 @@
 """Pipelines and multi-gets."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

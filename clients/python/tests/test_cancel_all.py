@@ -1,7 +1,5 @@
 """The asyncio client's background work survives when a program cancels all tasks of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import unittest
 import warnings

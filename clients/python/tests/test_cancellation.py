@@ -1,7 +1,5 @@
 """Every call of the asyncio client can be cancelled at every await point. HOLDFAST_SEED varies the moment within each await."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

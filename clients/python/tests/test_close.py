@@ -1,7 +1,5 @@
 """Closing a client, explicitly and at interpreter exit."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

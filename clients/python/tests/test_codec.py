@@ -1,7 +1,5 @@
 """The codec cache, which all clients of a process share."""
 
-from __future__ import annotations
-
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor

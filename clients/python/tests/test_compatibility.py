@@ -1,7 +1,5 @@
 """Programs written for release 0.1.1 keep working: its public names and call signatures still exist."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import inspect

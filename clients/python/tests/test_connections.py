@@ -1,7 +1,5 @@
 """How the threaded and asyncio clients handle misbehaving nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import signal

@@ -1,7 +1,5 @@
 """Routing and retries: which requests are resent, to which node, and which error the caller gets."""
 
-from __future__ import annotations
-
 import itertools
 import unittest
 

@@ -1,7 +1,5 @@
 """The client accepts the same CA files and secret files as the command line."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import ssl

@@ -1,7 +1,5 @@
 """Elections on a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """The spellings of endpoints, which the client shares with the CLI through HOLDFAST_ENDPOINTS."""
 
-from __future__ import annotations
-
 import unittest
 
 import support  # noqa: F401 (finds the package)

@@ -1,7 +1,5 @@
 """The asyncio client under uvloop, in several event loops, and with many idle sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import unittest

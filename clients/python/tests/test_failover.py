@@ -1,7 +1,5 @@
 """The clients' guarantees hold while the leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import unittest

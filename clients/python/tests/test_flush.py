@@ -1,7 +1,5 @@
 """Accepted messages are stored or reported when a client closes, an event loop ends, or the interpreter exits."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A forked child gets its own connections, and never uses or closes the sessions of its parent."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import os

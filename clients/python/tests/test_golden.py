@@ -1,7 +1,5 @@
 """Golden bytes of the protocol, shared by all clients and the server."""
 
-from __future__ import annotations
-
 import functools
 import os
 import unittest

@@ -1,7 +1,5 @@
 """Asynchronous exceptions in a calling thread leak no lock and block no other thread."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import signal

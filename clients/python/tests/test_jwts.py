@@ -1,7 +1,5 @@
 """Logins with JWTs that expire, against a dedicated node."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Key-value operations on a real cluster."""
 
-from __future__ import annotations
-
 import time
 import unittest
 from collections.abc import Callable

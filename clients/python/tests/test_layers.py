@@ -1,7 +1,5 @@
 """The package's modules form no import cycle, not even for type annotations."""
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import unittest

@@ -1,7 +1,5 @@
 """A misbehaving session listener cannot stop keep-alives or keep other listeners from being called."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import sys

@@ -1,7 +1,5 @@
 """A client's own load costs it no session, delays no control request, and takes linear time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import subprocess

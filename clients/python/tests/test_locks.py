@@ -1,7 +1,5 @@
 """Locks of every kind on a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import unittest

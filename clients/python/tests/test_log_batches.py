@@ -1,7 +1,5 @@
 """The format of a log's batches. The samples are the seeds of the server's fuzz target."""
 
-from __future__ import annotations
-
 import unittest
 
 from support import ROOT

@@ -1,7 +1,5 @@
 """Producers, readers and consumers against scripted responses, for failures that a real cluster cannot produce on demand."""
 
-from __future__ import annotations
-
 import itertools
 import unittest
 import zlib

@@ -1,7 +1,5 @@
 """Logs against a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

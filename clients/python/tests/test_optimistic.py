@@ -1,7 +1,5 @@
 """Optimistic transactions after errors, and conditional writes with a TTL."""
 
-from __future__ import annotations
-
 import itertools
 import unittest
 from typing import Any

@@ -1,7 +1,5 @@
 """The protocol state of one connection, driven with scripted bytes."""
 
-from __future__ import annotations
-
 import os
 import unittest
 from typing import Any

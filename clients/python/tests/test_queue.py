@@ -1,7 +1,5 @@
 """The request queue on a simulated link, with a simulated clock."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import unittest

@@ -1,7 +1,5 @@
 """Every example in the README runs and prints what the comment after its `print` shows."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

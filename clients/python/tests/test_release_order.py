@@ -1,7 +1,5 @@
 """A lock release must not overtake a write that has timed out, which would then take effect under the lock's next holder."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import unittest

@@ -1,7 +1,5 @@
 """TLS and authentication, against a dedicated node."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

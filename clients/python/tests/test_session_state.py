@@ -1,7 +1,5 @@
 """A session never looks safer than it is, and a successful close means that the cluster has ended it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Sessions and locks: the core against scripted responses, and both clients on a real cluster."""
 
-from __future__ import annotations
-
 import itertools
 import unittest
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Slow disks, slow links and hung nodes: timeouts follow the observed latency, and failover stays fast."""
 
-from __future__ import annotations
-
 import unittest
 from typing import Any
 from unittest import mock

@@ -3,8 +3,6 @@
 Every assertion holds for any timing: sessions outlive the test, writes are exactly-once, and nothing waits for a fixed time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """Transactions and optimistic transactions on a real cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from support import (

@@ -1,7 +1,5 @@
 """Many concurrent calls of the asyncio client share the event loop with its keep-alives."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

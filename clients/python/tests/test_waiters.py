@@ -1,7 +1,5 @@
 """The limit on the waiters of one lock that have their own session."""
 
-from __future__ import annotations
-
 import unittest
 
 from script import Script, advance

@@ -1,7 +1,5 @@
 """Watch streams: both clients against a fake node that keeps a history of one key."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import socket

@@ -1,7 +1,5 @@
 """Watches: the core against scripted responses, and both clients on a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import unittest
 from concurrent.futures import ThreadPoolExecutor
