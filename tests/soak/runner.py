@@ -61,7 +61,7 @@ class Runner:
         programs, deadline = TARGET / "debug", time.monotonic() + limit_s
         env = {name: value for name, value in os.environ.items() if not TEST_VARIABLES.fullmatch(name)}
         env.update(CARGO_TERM_COLOR="never", HOLDFAST=f"{programs}/holdfast", PROGRAMS=str(programs), PYTHONDONTWRITEBYTECODE="1")
-        arguments = [sys.executable, "-IS", str(SUPERVISOR), str(CLEANUP_S), f"exec {self.lock}<&-; {command}"]
+        arguments = [sys.executable, "-IS", str(SUPERVISOR), str(CLEANUP_S), command]
         with log.open("w") as file:
             process = subprocess.Popen(
                 arguments, cwd=self.root, env=env, stdin=subprocess.PIPE, stdout=file, stderr=file, pass_fds=[self.lock], process_group=0

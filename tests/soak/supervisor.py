@@ -9,6 +9,7 @@ import ctypes
 import os
 import select
 import signal
+import subprocess
 import sys
 import time
 
@@ -16,6 +17,12 @@ PR_SET_CHILD_SUBREAPER = 36
 POLL_S = 0.01
 # A process that is stuck in the kernel survives SIGKILL, and must not hold up the soak for longer than this.
 KILL_WAIT_S = 60
+
+
+def reset_signals() -> None:
+    """Python ignores SIGPIPE and SIGXFSZ, and a shell's background job ignores the others. Tests of signals must not inherit that."""
+    for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+        signal.signal(number, signal.SIG_DFL)
 
 
 def reap(codes: dict[int, int]) -> bool:
@@ -44,9 +51,11 @@ def main(grace_s: float, command: str) -> int:
     # Orphans become children of this process, even if they have left the command's session.
     if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1), 0, 0, 0) != 0:
         sys.exit("error: the supervisor cannot become a subreaper")
-    # Python ignores SIGPIPE and SIGXFSZ, and a shell's background job ignores the others. Tests of signals must not inherit that.
-    defaults = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)
-    shell = os.posix_spawnp("bash", ["bash", "-c", f"exec </dev/null; {command}"], os.environ, setsid=True, setsigdef=defaults)
+    # `os.posix_spawn` cannot start a session if Python was built against an old glibc. The variable `process` must stay alive, because
+    # the finalizer of `Popen` could take the exit code from `reap`.
+    bash = ["bash", "-c", command]
+    process = subprocess.Popen(bash, stdin=subprocess.DEVNULL, start_new_session=True, preexec_fn=reset_signals)  # noqa: PLW1509 (no threads)
+    shell = process.pid
     codes: dict[int, int] = {}
     while reap(codes) and shell not in codes:
         if select.select([sys.stdin], [], [], POLL_S)[0]:
