@@ -147,7 +147,7 @@ def build_go_driver() -> None:
     build = ["go", "build", "-race", "-buildvcs=false", "-o", str(GO_DRIVER.resolve()), "./internal/conformance"]
     environment = {**os.environ, "CGO_ENABLED": "1", "CC": "cc"}
     if not shutil.which("go") or subprocess.run(build, cwd=HERE.parent / "go", env=environment, check=False).returncode != 0:
-        sys.exit("cannot build the Go driver: install Go 1.25 or later and a C compiler, or choose other drivers with --driver")
+        sys.exit("cannot build the Go driver: install Go 1.27 or later and a C compiler, or choose other drivers with --driver")
 
 
 def driver_commands(selected: list[str] | None) -> dict[str, list[str]]:

@@ -109,7 +109,7 @@ def build_preload() -> Path:
     library = WORK / callgrind.PRELOAD
     WORK.mkdir(parents=True, exist_ok=True)
     source = Path(__file__).with_name("preload.c")
-    output("cc", "-shared", "-fPIC", "-O2", "-fno-builtin", "-Wall", "-Wextra", "-Werror", "-o", library, source)
+    output("cc", "-std=c23", "-shared", "-fPIC", "-O2", "-fno-builtin", "-Wall", "-Wextra", "-Werror", "-o", library, source)
     return library
 
 

@@ -29,8 +29,7 @@ static uint64_t copied_bytes;
 static sigset_t dump_signal;
 
 // Each reading takes a microsecond, so that measured durations are not zero.
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    (void)clock;
+int clock_gettime(clockid_t, struct timespec *time) {
     uint64_t now_us = ++shared->now_us;
     *time = (struct timespec){now_us / 1000000, now_us % 1000000 * 1000};
     return 0;
@@ -41,7 +40,7 @@ int epoll_wait(int epoll, struct epoll_event *events, int events_max, int timeou
     if (shared->ignores_timeouts && timeout_ms > 0) {
         timeout_ms = -1;
     }
-    return epoll_pwait(epoll, events, events_max, timeout_ms, NULL);
+    return epoll_pwait(epoll, events, events_max, timeout_ms, nullptr);
 }
 
 // glibc's `memmove`, under a name that this library does not replace.
@@ -52,9 +51,9 @@ void *memmove(void *to, const void *from, size_t bytes) {
     return __memmove_chk(to, from, bytes, bytes);
 }
 
-void *memcpy(void *to, const void *from, size_t bytes) __attribute__((alias("memmove")));
+[[gnu::alias("memmove")]] void *memcpy(void *to, const void *from, size_t bytes);
 
-static void *dump_on_signal(void *unused) {
+static void *dump_on_signal(void *) {
     int received;
     while (sigwait(&dump_signal, &received) == 0) {
         char description[64];
@@ -62,26 +61,26 @@ static void *dump_on_signal(void *unused) {
         copied_bytes = 0;
         CALLGRIND_DUMP_STATS_AT(description);
     }
-    return unused;
+    return nullptr;
 }
 
-__attribute__((constructor)) static void start(void) {
+[[gnu::constructor]] static void start() {
     // The programs that launch valgrind load this library too.
     if (!RUNNING_ON_VALGRIND) {
         return;
     }
     int file = open(getenv("LOCKSTEP_CLOCK"), O_RDWR);
-    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    shared = mmap(nullptr, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     assert(shared != MAP_FAILED);
 
     // rustix bypasses libc: it reads clocks through a function pointer, at this offset of the
     // program.
-    uintptr_t offset = strtoull(getenv("LOCKSTEP_RUSTIX_CLOCK"), NULL, 16);
+    uintptr_t offset = strtoull(getenv("LOCKSTEP_RUSTIX_CLOCK"), nullptr, 16);
     *(void **)(_r_debug.r_map->l_addr + offset) = clock_gettime;
 
     pthread_t thread;
     sigaddset(&dump_signal, SIGUSR2);
-    pthread_sigmask(SIG_BLOCK, &dump_signal, NULL);
-    int error = pthread_create(&thread, NULL, dump_on_signal, NULL);
+    pthread_sigmask(SIG_BLOCK, &dump_signal, nullptr);
+    int error = pthread_create(&thread, nullptr, dump_on_signal, nullptr);
     assert(error == 0);
 }
