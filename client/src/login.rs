@@ -57,6 +57,7 @@ fn first_line(mut source: impl BufRead) -> io::Result<String> {
 
 /// Returns the byte order if `start` looks like UTF-16. UTF-16 is recognized by a byte-order mark,
 /// or by the zero byte in a leading Latin-1 character.
+#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
 fn utf16_order(start: &[u8]) -> Option<ByteOrder> {
     match start {
         [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..] => Some(u16::from_le_bytes),
@@ -128,6 +129,7 @@ mod tests {
     /// Regression: UTF-16 was rejected if it had a byte-order mark, and was read with its zero
     /// bytes if it had none.
     #[test]
+    #[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
     fn secret_is_the_same_in_every_encoding_and_the_next_line_is_not_consumed() {
         let encodings: [fn(&str) -> Vec<u8>; 3] = [
             |text| text.as_bytes().to_vec(),

@@ -87,6 +87,7 @@ impl Document {
 
 /// Decodes a file as UTF-8, or as UTF-16 if it starts like that and has no section in UTF-8.
 /// Invalid characters are replaced, because the text around the sections may have any encoding.
+#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
 pub(crate) fn decode(bytes: &[u8]) -> String {
     let utf8 = String::from_utf8_lossy(bytes).into_owned();
     let unit: fn([u8; 2]) -> u16 = match bytes {

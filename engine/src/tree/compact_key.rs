@@ -83,7 +83,7 @@ pub struct KeyBytes<'a>(Joined<'a>);
 enum Joined<'a> {
     Borrowed(&'a [u8]),
     /// Typical keys fit on the stack.
-    Copied(SmallVec<[u8; JOINED_BYTES_MAX]>),
+    Copied(SmallVec<u8, JOINED_BYTES_MAX>),
 }
 
 impl CompactKey {
@@ -123,11 +123,11 @@ impl CompactKey {
             let mut joined = [0; JOINED_BYTES_MAX];
             joined[..KNOWN_PREFIX_BYTES].copy_from_slice(known.prefix());
             joined[KNOWN_PREFIX_BYTES..][..SHORT_BYTES_MAX].copy_from_slice(&known.suffix);
-            return KeyBytes(Joined::Copied(SmallVec::from_buf_and_len(joined, self.len())));
+            return KeyBytes(Joined::Copied(SmallVec::inline_with_length(joined, self.len())));
         }
         let (prefix, suffix) = self.parts();
-        let mut joined = SmallVec::from_slice(prefix);
-        joined.extend_from_slice(suffix);
+        let mut joined = SmallVec::from(prefix);
+        joined.extend_from_slice_copy(suffix);
         KeyBytes(Joined::Copied(joined))
     }
 

@@ -154,9 +154,9 @@ impl ValueCache {
         // Lock each shard with `try_read`, and skip the shard if that fails. A blocking `read`
         // could deadlock with a writer that waits for a lock already held here.
         let enter = |at: &Location| Some((self.shard(*at).try_read()?, *at));
-        let mut shards = SmallVec::<[_; 16]>::with_capacity(locations.len());
+        let mut shards = SmallVec::<_, 16>::with_capacity(locations.len());
         shards.extend(locations.iter().filter_map(enter));
-        let mut found = SmallVec::<[&[u8]; 16]>::with_capacity(locations.len());
+        let mut found = SmallVec::<&[u8], 16>::with_capacity(locations.len());
         let cached = shards.iter().filter_map(|(shard, at)| shard.peek(at));
         found.extend(cached.map(|cached| &*cached.bytes));
         visit(&found);
@@ -182,7 +182,7 @@ impl ValueCache {
     pub(crate) fn put_scanned(&self, wanted: &ValueRequest, value: &[u8], salt: u64) {
         let bytes = (wanted.bytes() + OVERHEAD_BYTES) as u64;
         let spend = |left: u64| left.checked_sub(bytes);
-        if self.scan_bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+        if self.scan_bytes_left.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
             && !mutant::is(Mutant::NeverPacked)
         {
             self.put(wanted, value, salt);

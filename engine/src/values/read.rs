@@ -130,7 +130,7 @@ impl Reader {
     /// misses overlap, so a batch takes little longer than one value.
     pub fn prefetch(&self, wanted: &[(Location, usize)]) {
         let (segments, mut tail) = (self.segments(), None);
-        let mut others = SmallVec::<[Location; 16]>::new();
+        let mut others = SmallVec::<Location, 16>::new();
         for &(location, bytes) in wanted {
             let found = match segments.get(location, bytes) {
                 None => {

@@ -134,12 +134,10 @@ impl Pools {
     }
 }
 
-#[expect(unsafe_code, reason = "mimalloc has no safe function for this")]
 fn release_free_pages() {
     // mimalloc ignores the call on a thread that has never allocated.
     drop(std::hint::black_box(Box::new(0)));
-    // SAFETY: `mi_collect` has no preconditions, and any thread may call it.
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    mimalloc::collect(true);
 }
 
 #[cfg(test)]

@@ -39,12 +39,12 @@ pub(crate) struct FrozenKeys {
 pub(crate) struct SessionRange<'a>(Range<'a, ()>);
 
 /// An encoded index key. Typical keys fit on the stack, so an update needs no temporary allocation.
-type IndexKey = SmallVec<[u8; 128]>;
+type IndexKey = SmallVec<u8, 128>;
 
 /// Encodes an index key that sorts by expiry and then by key.
 #[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
 fn index_key(end: u64, key: &[u8]) -> IndexKey {
-    let mut index_key = IndexKey::from_slice(&end.to_be_bytes());
+    let mut index_key = IndexKey::from(end.to_be_bytes());
     index_key.extend_from_slice(key);
     index_key
 }

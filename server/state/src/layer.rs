@@ -15,7 +15,7 @@ use crate::tuning::StateTuning;
 pub(crate) struct Layer<'a> {
     pub(crate) items: &'a ItemTree,
     /// For each ended session, exactly its keys in `items`.
-    pub(crate) ended: SmallVec<[SessionKeys<'a>; 1]>,
+    pub(crate) ended: SmallVec<SessionKeys<'a>, 1>,
 }
 
 /// An iterator over the visible items of a [`Layer`], in key order.

@@ -65,7 +65,7 @@ pub struct Claim {
 #[derive(Clone, Default, Debug)]
 pub struct Lock {
     /// The holders, in the order of their grants.
-    pub holders: SmallVec<[Holder; 1]>,
+    pub holders: SmallVec<Holder, 1>,
     /// The waiters and the lock delay. Most locks have neither, so the field is an optional box to
     /// save memory.
     queue: Option<Box<Queue>>,
@@ -136,7 +136,7 @@ enum ClaimLocks {
 }
 
 /// A list of lock names, usually of length one.
-type Names = SmallVec<[Key; 1]>;
+type Names = SmallVec<Key, 1>;
 
 /// The lock table. Invariant: `sum` is the sum of the hashes of all locks, holders and waiters.
 #[derive(Clone)]
@@ -184,7 +184,7 @@ impl FromIterator<(Key, ClaimStatus)> for ClaimLocks {
 }
 
 impl Lock {
-    pub(crate) fn new(holders: SmallVec<[Holder; 1]>, queue: Queue) -> Lock {
+    pub(crate) fn new(holders: SmallVec<Holder, 1>, queue: Queue) -> Lock {
         let is_needed = queue.next_ticket > 0 || queue.closed_until_ms > 0;
         Lock { holders, queue: is_needed.then(|| Box::new(queue)) }
     }

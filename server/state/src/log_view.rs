@@ -73,7 +73,7 @@ impl<'a> LogView<'a> {
 
     /// Like [`LogView::open`], for a caller that has already read the log's current head.
     pub(crate) fn with_head(keys: &'a Keys, log: LogKeys<'_>, head: Head) -> LogView<'a> {
-        let name = if head.is_marker { log.marker_name() } else { LogKey::from_slice(log.0) };
+        let name = if head.is_marker { log.marker_name() } else { LogKey::from(log.0) };
         LogView { keys, name, head }
     }
 

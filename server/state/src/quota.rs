@@ -151,7 +151,7 @@ impl Definition {
                 let (node, (start, end)) =
                     (znode::keys::node(path), znode::keys::descendants(path));
                 let own = node.to_vec()..[&node[..], &[0]].concat();
-                let name = with_final_slash(znode::keys::Key::from_slice(path));
+                let name = with_final_slash(znode::keys::Key::from(&path[..]));
                 (name.to_vec(), vec![own, start.to_vec()..end.to_vec()])
             }
         };

@@ -81,7 +81,7 @@ pub(crate) struct Failed {
 /// One bit per `if`, in encoding order, set if its conditions hold.
 #[derive(Clone, Default)]
 struct Branches {
-    words: SmallVec<[u64; 1]>,
+    words: SmallVec<u64, 1>,
     len: u32,
     /// The `if` operations that compare a non-integer as a counter. They abort the transaction only
     /// if it reaches them.

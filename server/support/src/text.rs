@@ -112,6 +112,7 @@ pub fn normalize(text: &str) -> String {
 }
 
 /// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell. A byte order mark is optional.
+#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     // If there is no byte order mark, assume that the file starts with an ASCII character. In
     // UTF-16, that character has one zero byte, whose position gives the byte order.
@@ -185,6 +186,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
     fn all_supported_encodings_decode_to_the_same_text() {
         let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
         let marked = |mark: &[u8], bytes: &[u8]| [mark, bytes].concat();

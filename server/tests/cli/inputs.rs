@@ -8,6 +8,7 @@ use crate::support::{Node, Run, dead_endpoint, holdfast, run, run_with_input, wo
 /// A way in which an editor or a shell saves text.
 type Encoding = (&'static str, fn(&str) -> Vec<u8>);
 
+#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
 const ENCODINGS: [Encoding; 7] = [
     ("UTF-8", |text| text.into()),
     ("UTF-8 with a mark", |text| format!("\u{feff}{text}").into()),

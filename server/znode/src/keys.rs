@@ -29,7 +29,7 @@ const LAST_SLASH: u8 = 0;
 const INNER_SLASH: u8 = 1;
 
 /// A key. Typical keys fit on the stack.
-pub type Key = SmallVec<[u8; STACK_BYTES]>;
+pub type Key = SmallVec<u8, STACK_BYTES>;
 
 const STACK_BYTES: usize = 128;
 
@@ -100,7 +100,7 @@ pub fn data(path: &[u8]) -> Key {
 
 /// Returns the [`data`] key of the znode whose record has the key `node`.
 pub(crate) fn data_of(node: &[u8]) -> Key {
-    let mut key = Key::from_slice(node);
+    let mut key = Key::from(node);
     key[PREFIX.len()] = DATA;
     key
 }
@@ -109,7 +109,7 @@ pub(crate) fn data_of(node: &[u8]) -> Key {
 /// `link` is the value of that znode's [`data`] key.
 pub fn staged_data(link: &[u8]) -> Key {
     let mut key = of_kind(STAGED_DATA);
-    key.extend_from_slice(link);
+    key.extend_from_slice_copy(link);
     key
 }
 
@@ -131,9 +131,9 @@ pub fn descendants(path: &[u8]) -> (Key, Key) {
 
 /// Returns, in key order, the prefixes of the record keys of the znodes whose paths start with
 /// `prefix`. The last slash of `prefix` is either the last slash of such a path, or an inner one.
-pub(crate) fn with_path_prefix(prefix: &[u8]) -> SmallVec<[Key; 2]> {
+pub(crate) fn with_path_prefix(prefix: &[u8]) -> SmallVec<Key, 2> {
     if prefix == path::ROOT {
-        return [Key::from_slice(ROOT)].into_iter().collect();
+        return [Key::from(ROOT)].into_iter().collect();
     }
     if !prefix.starts_with(path::ROOT) || prefix.iter().any(|byte| *byte <= INNER_SLASH) {
         return SmallVec::new();
@@ -152,7 +152,7 @@ pub fn path_of(key: &[u8]) -> Option<Key> {
 /// Returns the key that counts the references to an ACL.
 pub(crate) fn acl(id: u32) -> Key {
     let mut key = of_kind(ACL);
-    key.extend_from_slice(&id.to_le_bytes());
+    key.extend_from_slice_copy(&id.to_le_bytes());
     key
 }
 
@@ -204,7 +204,7 @@ fn of_ancestor(kind: u8, path: &[u8]) -> Key {
     // Filling an array is faster than appending to the key.
     let mut stack = [kind; STACK_BYTES];
     stack[..PREFIX.len()].copy_from_slice(PREFIX);
-    let mut key = Key::from_buf_and_len(stack, (ROOT.len() + path.len()).min(STACK_BYTES));
+    let mut key = Key::inline_with_length(stack, (ROOT.len() + path.len()).min(STACK_BYTES));
     if ROOT.len() + path.len() > STACK_BYTES {
         key.resize(ROOT.len() + path.len(), 0);
     }
@@ -295,7 +295,7 @@ mod tests {
             assert_eq!(data_of(&node(path)), data(path));
         }
         let expected = paths.into_iter().flat_map(|path| [node(path), data(path)]);
-        assert!(list.iter().map(Key::from_slice).eq(expected));
+        assert!(list.iter().map(|it| Key::from(&it[..])).eq(expected));
     }
 
     #[test]

@@ -375,7 +375,7 @@ mod tests {
         watches.subscribe(1, Identities::default());
         watches.add(1, b"/a", WatchKinds::PERSISTENT);
         let change =
-            NodeChange { path: Key::from_slice(b"/a"), before: None, after: Some(Node::default()) };
+            NodeChange { path: Key::from(b"/a"), before: None, after: Some(Node::default()) };
         let mut take_after = |count| {
             for _ in 0..count {
                 watches.trigger(2, &change, &EmptyTree, drop);

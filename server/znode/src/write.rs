@@ -148,7 +148,7 @@ impl<T: TreeMut> Execution<'_, T> {
         self.check(&parent.node, Permissions::CREATE)?;
         let sequence = is_sequential.then_some(parent.node.record.creates);
         let numbered = sequence.map(|sequence| {
-            let mut path = Key::from_slice(path);
+            let mut path = Key::from(path);
             path.extend_from_slice(&sequence_suffix(sequence));
             path
         });

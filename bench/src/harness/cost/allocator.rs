@@ -6,8 +6,18 @@ use std::{fs, io};
 
 use super::perf::stdout_of;
 
-/// The functions through which Rust's `alloc`, `alloc_zeroed` and `realloc` enter mimalloc.
-const FUNCTIONS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+/// The functions through which Rust's `alloc`, `alloc_zeroed` and `realloc` enter mimalloc. Earlier
+/// releases have only some of them.
+const FUNCTIONS: [&str; 8] = [
+    "mi_wmalloc_small",
+    "mi_malloc",
+    "mi_malloc_aligned",
+    "mi_wzalloc_small",
+    "mi_zalloc",
+    "mi_zalloc_aligned",
+    "mi_realloc",
+    "mi_realloc_aligned",
+];
 
 /// Returns the addresses of the allocator's entry points in process `pid`.
 pub(super) fn entry_points(pid: u32) -> io::Result<Vec<u64>> {
@@ -23,12 +33,13 @@ fn addresses(symbols: &str, maps: &str, path: &str) -> io::Result<Vec<u64>> {
     let first_number = |text: &str, suffix: &str| {
         let line =
             text.lines().find(|line| line.strip_suffix(suffix).is_some_and(|it| it.ends_with(' ')));
-        let number = line.and_then(|line| line.split([' ', '-']).next());
-        let number = number.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        number.ok_or_else(|| io::Error::other(format!("cannot find {suffix} in the server")))
+        u64::from_str_radix(line?.split([' ', '-']).next()?, 16).ok()
     };
-    let base = first_number(maps, path)?;
-    FUNCTIONS.iter().map(|name| Ok(base + first_number(symbols, name)?)).collect()
+    let missing = |what: &str| io::Error::other(format!("cannot find {what} in the server"));
+    let base = first_number(maps, path).ok_or_else(|| missing(path))?;
+    let found: Vec<_> =
+        FUNCTIONS.iter().filter_map(|name| Some(base + first_number(symbols, name)?)).collect();
+    if found.is_empty() { Err(missing("mimalloc")) } else { Ok(found) }
 }
 
 #[cfg(test)]
@@ -42,6 +53,6 @@ mod tests {
                        10 T mi_malloc_aligned\n30 T mi_realloc_aligned\n20 T mi_zalloc_aligned\n";
         assert_eq!(addresses(symbols, maps, "/a").unwrap(), [0x5010, 0x5020, 0x5030]);
         let stripped = addresses("", maps, "/a").unwrap_err();
-        assert_eq!(stripped.to_string(), "cannot find mi_malloc_aligned in the server");
+        assert_eq!(stripped.to_string(), "cannot find mimalloc in the server");
     }
 }

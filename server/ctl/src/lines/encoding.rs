@@ -19,6 +19,7 @@ impl Encoding {
     ///
     /// UTF-16 without a byte order mark is refused instead of converted, because it may be binary
     /// data.
+    #[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
     pub(crate) fn of(start: &[u8], name: &str) -> Result<Encoding, Failure> {
         let refuse = |encoding: &str| {
             let failure = Failure::usage(format!("{name} looks like {encoding}"));
@@ -42,6 +43,7 @@ impl Encoding {
 
 /// Returns whether the start of an input is UTF-16 text with a line feed. Text in UTF-8 never is,
 /// because that line feed has a zero byte.
+#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
 fn has_utf16_lines(start: &[u8]) -> bool {
     [u16::from_le_bytes, u16::from_be_bytes].into_iter().any(|unit| {
         let units = start.as_chunks().0.iter().map(|bytes| unit(*bytes));

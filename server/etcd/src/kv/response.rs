@@ -25,11 +25,11 @@ mod tests;
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
     /// The inline capacity covers a transaction that returns one key of the usual length.
-    skeleton: SmallVec<[u8; 192]>,
+    skeleton: SmallVec<u8, 192>,
     /// The length of the start of `skeleton` that has been written.
     skeleton_written: usize,
     /// The gaps that have not been written completely, last first.
-    gaps: SmallVec<[Gap; 1]>,
+    gaps: SmallVec<Gap, 1>,
     encoded_len: usize,
     remaining: usize,
     held_bytes: usize,

@@ -196,7 +196,7 @@ pub(super) async fn write_parts(
     parts: &mut Vec<Bytes>,
 ) -> io::Result<()> {
     let slices = parts.iter().map(|part| IoSlice::new(part));
-    let mut slices: SmallVec<[IoSlice<'_>; 8]> = slices.collect();
+    let mut slices: SmallVec<IoSlice<'_>, 8> = slices.collect();
     let mut unwritten = &mut slices[..];
     while !unwritten.is_empty() {
         match write.write_vectored(unwritten).await? {

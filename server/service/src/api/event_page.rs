@@ -15,7 +15,7 @@ pub struct EventPage {
     more: bool,
     bytes: usize,
     /// The cached wire encodings of this page, by protocol name.
-    encodings: Mutex<SmallVec<[(&'static str, Bytes); 1]>>,
+    encodings: Mutex<SmallVec<(&'static str, Bytes), 1>>,
 }
 
 impl EventPage {

@@ -20,7 +20,7 @@ use state::Comparison;
 pub use state::Operand;
 
 /// A list that needs no allocation for a single element, which is its most frequent length.
-pub type List<T> = SmallVec<[T; 1]>;
+pub type List<T> = SmallVec<T, 1>;
 
 /// A key-value operation, on its own or inside a [`Transaction`].
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -74,7 +74,7 @@ impl Reading<'_> {
 }
 
 /// The changes that a page reports.
-type Selected<'a> = SmallVec<[ChangeRef<'a>; 8]>;
+type Selected<'a> = SmallVec<ChangeRef<'a>, 8>;
 
 /// Iterates over the changes after a position, up to revision `until` or the newest one.
 fn changes_after(

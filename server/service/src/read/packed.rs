@@ -6,13 +6,13 @@ use smallvec::SmallVec;
 /// A sequence of byte strings in one buffer.
 pub(super) struct Packed {
     buffer: Vec<u8>,
-    lengths: SmallVec<[usize; 32]>,
+    lengths: SmallVec<usize, 32>,
 }
 
 /// The byte strings of a [`Packed`] that have not been taken yet.
 pub(super) struct Slices {
     rest: Bytes,
-    lengths: smallvec::IntoIter<[usize; 32]>,
+    lengths: smallvec::IntoIter<usize, 32>,
 }
 
 impl Packed {

@@ -40,7 +40,7 @@ pub(super) enum Evaluation<R> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Walker<R> {
     /// The branch operations that have started and not finished, outermost first.
-    frames: SmallVec<[Frame<R>; 1]>,
+    frames: SmallVec<Frame<R>, 1>,
     /// The number of the next branch operation.
     next_branch: u32,
 }

@@ -177,7 +177,7 @@ impl<T> SortedPart<T> {
         self.index_subtree(0, self.sorted.len());
     }
 
-    fn find(&self, from: usize, to: usize, key: &[u8], found: &mut SmallVec<[usize; 8]>) {
+    fn find(&self, from: usize, to: usize, key: &[u8], found: &mut SmallVec<usize, 8>) {
         if from == to {
             return;
         }

@@ -351,7 +351,7 @@ fn write_condition(condition: &Condition, writer: &mut OperationWriter) {
 fn with_bounds(keys: &Keys, take: impl FnOnce(&[u8], Option<&[u8]>)) {
     match keys {
         Keys::One(key) => {
-            let mut successor = SmallVec::<[u8; 256]>::from_slice(key);
+            let mut successor = SmallVec::<u8, 256>::from(&key[..]);
             successor.push(0);
             take(key, Some(&successor));
         }

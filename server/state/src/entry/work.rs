@@ -25,7 +25,7 @@ const WEIGHT_MAX: usize = 32 << 20;
 
 /// The parts of a command whose cost depends on the state.
 #[derive(Debug)]
-pub struct CommandWork<'a>(SmallVec<[Part<'a>; 1]>);
+pub struct CommandWork<'a>(SmallVec<Part<'a>, 1>);
 
 #[derive(Clone, Copy, Debug)]
 enum Part<'a> {
@@ -57,7 +57,7 @@ impl<'a> CommandWork<'a> {
         };
         let nested = decoded.operations().conditions_and_deletes().filter_map(Part::of);
         let parts = own.into_iter().chain(nested).filter(|part| !part.is_single_key());
-        let parts: SmallVec<_> = parts.take(EXAMINED_MAX).collect();
+        let parts: SmallVec<_, _> = parts.take(EXAMINED_MAX).collect();
         (!parts.is_empty()).then_some(CommandWork(parts))
     }
 

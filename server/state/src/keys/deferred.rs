@@ -236,7 +236,7 @@ impl Keys {
         session: u64,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> SmallVec<[SessionRange<'a>; 1]> {
+    ) -> SmallVec<SessionRange<'a>, 1> {
         let keys = self.expiry_index.of_session(Expiry::Session(session).to_word());
         let mut parts = SmallVec::new();
         if self.has_ended(keys.end) {

@@ -49,7 +49,7 @@ const UNNAMED_PRODUCERS: u8 = 5;
 const FINGERPRINTS: u8 = 6;
 
 /// A key of a log. It is allocated only for a long name.
-pub(crate) type LogKey = SmallVec<[u8; 128]>;
+pub(crate) type LogKey = SmallVec<u8, 128>;
 
 /// Builds the keys of the log with this name.
 #[derive(Clone, Copy, Debug)]
@@ -220,7 +220,7 @@ fn number(digits: &[u8]) -> Option<u64> {
 }
 
 fn joined(parts: &[&[u8]]) -> LogKey {
-    let mut key = LogKey::from_slice(LOG_KEYS);
+    let mut key = LogKey::from(LOG_KEYS);
     for part in parts {
         key.extend_from_slice(part);
     }

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::key::{LogKeys, Part};
 
 /// An encoded record of variable size.
-type InlineValue = SmallVec<[u8; 64]>;
+type InlineValue = SmallVec<u8, 64>;
 
 /// A key and value of a log, as a backup contains them. A log's records have this order: each batch
 /// followed by its mark, the head, the consumers, the producers and their fingerprints.
@@ -160,7 +160,7 @@ impl Head {
             | u64::from(self.is_inherited) << 2;
         let words = [id, deleted, floor, age_ms, bytes, flags, deleted_ms, restored_ms];
         let length = if deleted_ms | restored_ms == 0 { Head::BYTES } else { Head::BYTES_MAX };
-        InlineValue::from_buf_and_len(encode_words(&words), length)
+        InlineValue::inline_with_length(encode_words(&words), length)
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Head> {

@@ -208,7 +208,7 @@ impl State {
         if !self.pays_to_prefetch(requests) {
             return Vec::new();
         }
-        self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
+        self.store.keys.warm(&keys.collect::<SmallVec<_, 64>>())
     }
 
     /// Prefetches the value at a position that [`State::prefetch`] has returned. If the value is in

@@ -49,7 +49,7 @@ pub struct QuotaCharge {
 }
 
 /// The charges of a command, sorted by quota.
-pub type QuotaCharges = SmallVec<[QuotaCharge; 2]>;
+pub type QuotaCharges = SmallVec<QuotaCharge, 2>;
 
 impl State {
     /// Iterates over the quotas as of the last [`State::count_quotas`].

@@ -85,7 +85,7 @@ pub(super) fn execute(
 pub(super) fn prefetch(store: &Store, commands: &[DecodedCommand<'_>]) -> Vec<ZnodeHints> {
     let mut list = KeyList::with_capacity(2 * commands.len());
     // For each command, the list indexes of its record, its parent's record and its data.
-    let mut uses = SmallVec::<[_; 64]>::from_elem([None; 3], commands.len());
+    let mut uses: SmallVec<_, 64> = smallvec::from_elem([None; 3], commands.len());
     let mut last_parent = None;
     for (decoded, uses) in commands.iter().zip(&mut uses) {
         let Some(first) = decoded.command.to_tree().and_then(|it| it.operations().next()) else {
@@ -113,13 +113,13 @@ pub(super) fn prefetch(store: &Store, commands: &[DecodedCommand<'_>]) -> Vec<Zn
         });
         *uses = [record, parent, data];
     }
-    let keys: SmallVec<[_; 128]> = list.iter().collect();
+    let keys: SmallVec<_, 128> = list.iter().collect();
     let hints = store.keys.warm(&keys);
     store.keys.warm_values(uses.iter().filter_map(|[record, ..]| Some(hints[(*record)?])));
     if let Some(history) = &store.history {
         let created_or_deleted = uses.iter().filter_map(|[record, parent, _]| parent.and(*record));
         history
-            .warm_tombstones(&created_or_deleted.map(|at| keys[at]).collect::<SmallVec<[_; 64]>>());
+            .warm_tombstones(&created_or_deleted.map(|at| keys[at]).collect::<SmallVec<_, 64>>());
     }
     let hint = |at: Option<usize>| at.map_or((0, Hint::NONE), |at| (keys[at].len(), hints[at]));
     let of_command = |&[record, parent, data]: &[Option<usize>; 3]| ZnodeHints {

@@ -39,8 +39,8 @@ impl Operations<'_> {
 
 /// Joins a prefix and its digits. Allocates only for a long prefix, because every append needs
 /// several such keys.
-pub(crate) fn joined(prefix: &[u8], digits: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut key = SmallVec::from_slice(prefix);
+pub(crate) fn joined(prefix: &[u8], digits: &[u8]) -> SmallVec<u8, 64> {
+    let mut key = SmallVec::from(prefix);
     key.extend_from_slice(digits);
     key
 }

@@ -143,7 +143,7 @@ impl<'a> WindowBuilder<'a> {
         let replaced = || group.iter().map(|change| &change.before);
         replaced().filter_map(|item| self.start_of(item)).for_each(preload);
         let number = |item: &Item| Some(self.start_of(item)? + item.version_word.sub_revision());
-        let numbers: SmallVec<[_; PREFETCH_GROUP]> = replaced().filter_map(number).collect();
+        let numbers: SmallVec<_, PREFETCH_GROUP> = replaced().filter_map(number).collect();
         self.history.changes().prefetch(&numbers);
     }
 }

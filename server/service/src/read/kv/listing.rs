@@ -108,7 +108,7 @@ impl Listing {
         for rows in self.rows.chunks(PREFETCHED_VALUES) {
             let located = rows.iter().filter_map(Row::extent);
             if self.located > 1 {
-                reader.prefetch(&located.collect::<SmallVec<[_; PREFETCHED_VALUES]>>());
+                reader.prefetch(&located.collect::<SmallVec<_, PREFETCHED_VALUES>>());
             }
             for row in rows {
                 let inline = rest.split_off(..row.inline_bytes()).expect("every row has its key");

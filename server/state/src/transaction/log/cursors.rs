@@ -214,7 +214,7 @@ fn cursor_key(keys: &Keys, operation: &LogOperation<'_>, epoch: u64) -> LogKey {
     {
         return LogKeys(&log.marker_name()).cursor(kind, name);
     }
-    let mut key = LogKey::from_slice(operation.key);
+    let mut key = LogKey::from(operation.key);
     if let (_, Part::Cursor(_, [])) = operation.target() {
         key.extend_from_slice(&position_digits(epoch));
     }
