@@ -1,3 +1,3 @@
 module holdfast.invalid/holdfast
 
-go 1.25
+go 1.27

@@ -1,6 +1,6 @@
 module holdfast/interop/etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
@@ -8,6 +8,7 @@ tool (
 	go.etcd.io/etcd/server/v3
 )
 
+// This module builds the reference etcd, so all libraries keep the versions that etcd requires.
 require (
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/pkg/v3 v3.7.4

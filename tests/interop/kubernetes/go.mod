@@ -1,6 +1,6 @@
 module holdfast/interop/kubernetes
 
-go 1.26.0
+go 1.27.0
 
 // Kubernetes' storage tests embed an etcd server. The replacement starts a server process instead.
 replace go.etcd.io/etcd/server/v3 => ./server

@@ -1,9 +1,9 @@
 module holdfast/interop/native_go
 
-go 1.26
+go 1.27.0
 
 require (
-	github.com/anishathalye/porcupine v1.1.0
+	github.com/anishathalye/porcupine v1.3.1
 	github.com/kvtools/valkeyrie v1.0.0
 	holdfast.invalid/holdfast v0.0.0
 )
