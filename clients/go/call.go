@@ -128,7 +128,7 @@ func do[R any](ctx context.Context, op operation, decode func(*wire.Decoder) R) 
 	defer c.free()
 	err := c.run(ctx)
 	if err == nil {
-		reply, err = decodeReply(c, decode)
+		reply, err = c.decodeReply(decode)
 	}
 	if c.session != nil {
 		c.settle(err)
@@ -148,11 +148,11 @@ func ask[R any](ctx context.Context, conn *conn, req request, decode func(*wire.
 		var none R
 		return none, false
 	}
-	reply, err := decodeReply(c, decode)
+	reply, err := c.decodeReply(decode)
 	return reply, err == nil
 }
 
-func decodeReply[R any](c *call, decode func(*wire.Decoder) R) (R, *Error) {
+func (c *call) decodeReply[R any](decode func(*wire.Decoder) R) (R, *Error) {
 	c.decoder.Reset(c.attempt.kind, c.attempt.body)
 	reply := decode(&c.decoder)
 	if err := c.decoder.Finish(); err != nil {

@@ -133,9 +133,9 @@ func (d *Draft) Commit(ctx context.Context) (bool, error) {
 		return !incomplete, nil
 	}
 	_, err := d.kv.Txn(ctx, ops...)
-	var failure *Error
+	failure, failed := errors.AsType[*Error](err)
 	switch {
-	case !errors.As(err, &failure) || failure.Certainty == Done:
+	case !failed || failure.Certainty == Done:
 		return true, nil
 	case failure.Code == ErrConditionFailed && !maybeDone:
 		return false, nil

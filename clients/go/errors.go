@@ -109,7 +109,7 @@ func CertaintyOf(err error) Certainty {
 	if err == nil {
 		return Done
 	}
-	if e := (*Error)(nil); errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Certainty
 	}
 	return Unknown
@@ -118,7 +118,7 @@ func CertaintyOf(err error) Certainty {
 // LastPositionOf returns the last position of the log if err is the failure of an [ExpectLast]. It
 // returns false for any other error, including a failed condition on a key.
 func LastPositionOf(err error) (position uint64, ok bool) {
-	if e := (*Error)(nil); errors.As(err, &e) && e.lastPosition != nil {
+	if e, ok := errors.AsType[*Error](err); ok && e.lastPosition != nil {
 		return *e.lastPosition, true
 	}
 	return 0, false
@@ -210,7 +210,7 @@ func contextError(ctx context.Context, certainty Certainty, waitingFor string) *
 
 // causeOf returns why one of the client's own contexts has ended.
 func causeOf(scope context.Context) *Error {
-	if e := (*Error)(nil); errors.As(context.Cause(scope), &e) {
+	if e, ok := errors.AsType[*Error](context.Cause(scope)); ok {
 		return e
 	}
 	return closedError("the client is closed")

@@ -165,7 +165,7 @@ func (r *LogReader) fixEnd(ctx context.Context) error {
 		return nil
 	}
 	page, err := r.log.read(ctx, r.request)
-	if failure := (*Error)(nil); errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*Error](err); ok {
 		failure.Message = "cannot determine the end of log " + r.log.name + ": " + failure.Message
 		return failure
 	}

@@ -279,7 +279,7 @@ func decodeProducerPage(d *wire.Decoder) producerPage {
 	const producerBytesMin = 4 + 8 + 1
 	d.Expect(wire.LogProducerList)
 	page := producerPage{d.Bool(), decodeList(d, producerBytesMin, func(d *wire.Decoder) storedProducer {
-		p := storedProducer{ProducerStatus: ProducerStatus{Name: d.Text(), Count: d.Uint64()}}
+		p := storedProducer{Name: d.Text(), Count: d.Uint64()}
 		if d.Bool() {
 			p.fingerprint = fingerprint{d.Uint32(), true}
 			d.Skip(d.Len(1)) // The source.

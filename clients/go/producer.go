@@ -269,7 +269,7 @@ func (p *Producer) reopen(deadline time.Time) {
 	opened, err := p.log.open(ctx, cursor{}, shortage...)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if failure := (*Error)(nil); errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*Error](err); ok {
 		// Whatever the outcome of the open, no message is stored.
 		p.fail(failure.with(NotDone))
 		return

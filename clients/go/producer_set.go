@@ -51,7 +51,7 @@ func (s *producerSet) close() error {
 	var log string
 	var unsent int
 	for _, p := range producers {
-		if failure := (*Error)(nil); errors.As(p.Flush(context.Background()), &failure) {
+		if failure, ok := errors.AsType[*Error](p.Flush(context.Background())); ok {
 			if unsent += p.unsentCount(); cause == nil || failure.Certainty == Unknown {
 				cause, log = failure, p.log.name
 			}

@@ -156,8 +156,7 @@ func (f *feed) deliver(b batch) {
 
 // report passes an error to the application, and returns whether the watch continues.
 func (f *feed) report(err error) bool {
-	var failure *Error
-	errors.As(err, &failure)
+	failure, _ := errors.AsType[*Error](err)
 	final := failure.Code != ErrTimeout && failure.Code != ErrUnauthenticated
 	f.setError(failure, final)
 	return !final && sleep(f.ctx, reconnectBackoffMax)

@@ -110,11 +110,11 @@ func (d *driver) answer(r request) (any, error) {
 }
 
 func outcome(result any, err error) map[string]any {
-	var failure *holdfast.Error
+	failure, ok := errors.AsType[*holdfast.Error](err)
 	switch {
 	case err == nil:
 		return map[string]any{"result": result}
-	case !errors.As(err, &failure):
+	case !ok:
 		return map[string]any{"crash": err.Error()}
 	}
 	var lastPosition any
