@@ -26,13 +26,13 @@ func password(user string) string { return "password of " + user }
 func (g *generator) caller(isAuthEnabled bool) string {
 	switch {
 	case !isAuthEnabled:
-		return sometimes(g, 1, pick(g, root, forger))
+		return g.sometimes(1, g.pick(root, forger))
 	case g.chance(4):
-		return pick(g, "", forger)
+		return g.pick("", forger)
 	case g.chance(55):
 		return root
 	default:
-		return pick(g, users...)
+		return g.pick(users...)
 	}
 }
 
@@ -52,7 +52,7 @@ func (e *episode) setUpAuth() {
 
 func (e *episode) authStep(caller string) {
 	g := e.generator
-	user, role := sometimes(g, 98, pick(g, users...)), sometimes(g, 98, pick(g, roles...))
+	user, role := g.sometimes(98, g.pick(users...)), g.sometimes(98, g.pick(roles...))
 	if e.chance(10) {
 		role = root
 	}
@@ -72,7 +72,7 @@ func (e *episode) authStep(caller string) {
 		e.read(call{"RoleList", &pb.AuthRoleListRequest{}, caller})
 	case n < 34:
 		// etcd rejects an invalid token here, and holdfast ignores it.
-		e.read(call{"AuthStatus", &pb.AuthStatusRequest{}, sometimes(g, 50, e.administrator())})
+		e.read(call{"AuthStatus", &pb.AuthStatusRequest{}, g.sometimes(50, e.administrator())})
 	case n < 35:
 		e.read(call{"Authenticate", &pb.AuthenticateRequest{Name: user, Password: wrongPassword}, ""})
 	case n < 40:
@@ -96,7 +96,7 @@ func (e *episode) authStep(caller string) {
 	case n < 71 && (role != root || e.isAuthEnabled):
 		e.changeAuth(call{"RoleDelete", &pb.AuthRoleDeleteRequest{Role: role}, caller})
 	case n < 86:
-		e.grant(role, sometimes(g, 98, e.permission()), caller)
+		e.grant(role, g.sometimes(98, e.permission()), caller)
 	case n < 95:
 		key, end := e.keyRange(30)
 		e.changeAuth(call{"RoleRevokePermission", &pb.AuthRoleRevokePermissionRequest{Role: role, Key: key, RangeEnd: end}, caller})

@@ -56,13 +56,13 @@ func (g *generator) observe(response proto.Message) {
 
 func (g *generator) chance(percent float64) bool { return g.Float64()*100 < percent }
 
-func pick[T any](g *generator, choices ...T) T { return choices[g.IntN(len(choices))] }
+func (g *generator) pick[T any](choices ...T) T { return choices[g.IntN(len(choices))] }
 
 func (g *generator) key() []byte {
 	if g.chance(0.3) {
 		return nil
 	}
-	return []byte(pick(g, g.keys...))
+	return []byte(g.pick(g.keys...))
 }
 
 // keyRange returns a single key, a prefix, an open range, or a range that may be empty or inverted.
@@ -76,7 +76,7 @@ func (g *generator) keyRange(singlePercent float64) (key, end []byte) {
 	case 1:
 		return g.key(), []byte{0}
 	case 2, 3:
-		prefix := pick(g, [2]string{"a", "b"}, [2]string{"a/", "a0"}, [2]string{"b", "c"})
+		prefix := g.pick([2]string{"a", "b"}, [2]string{"a/", "a0"}, [2]string{"b", "c"})
 		return []byte(prefix[0]), []byte(prefix[1])
 	default:
 		key, end = g.key(), g.key()
@@ -91,11 +91,11 @@ func (g *generator) value() []byte {
 	switch {
 	case g.chance(0.02):
 		// Above holdfast's native value limit, and above etcd's request limit.
-		return bytes.Repeat([]byte{'x'}, pick(g, 1100<<10, 1600<<10))
+		return bytes.Repeat([]byte{'x'}, g.pick(1100<<10, 1600<<10))
 	case g.chance(2):
 		return bytes.Repeat([]byte{byte(g.Uint32())}, g.IntN(5000))
 	default:
-		return []byte(pick(g, "", "\x00", "1", "10", "2", "value", "\xff"))
+		return []byte(g.pick("", "\x00", "1", "10", "2", "value", "\xff"))
 	}
 }
 
@@ -114,7 +114,7 @@ func (g *generator) someRevision() int64 {
 }
 
 // sometimes returns `value` in the given share of calls, and the zero value otherwise.
-func sometimes[T any](g *generator, percent float64, value T) (zero T) {
+func (g *generator) sometimes[T any](percent float64, value T) (zero T) {
 	if g.chance(percent) {
 		return value
 	}
@@ -123,20 +123,20 @@ func sometimes[T any](g *generator, percent float64, value T) (zero T) {
 
 func (g *generator) rangeRequest() *pb.RangeRequest {
 	r := &pb.RangeRequest{
-		Limit:             sometimes(g, 30, g.Int64N(7)-1),
-		Revision:          sometimes(g, 25, g.someRevision()),
-		SortOrder:         sometimes(g, 25, pb.RangeRequest_SortOrder(g.IntN(3))),
+		Limit:             g.sometimes(30, g.Int64N(7)-1),
+		Revision:          g.sometimes(25, g.someRevision()),
+		SortOrder:         g.sometimes(25, pb.RangeRequest_SortOrder(g.IntN(3))),
 		Serializable:      g.chance(20),
 		KeysOnly:          g.chance(15),
 		CountOnly:         g.chance(10),
-		MinModRevision:    sometimes(g, 5, g.someRevision()),
-		MaxModRevision:    sometimes(g, 5, g.someRevision()),
-		MinCreateRevision: sometimes(g, 5, g.someRevision()),
-		MaxCreateRevision: sometimes(g, 5, g.someRevision()),
+		MinModRevision:    g.sometimes(5, g.someRevision()),
+		MaxModRevision:    g.sometimes(5, g.someRevision()),
+		MinCreateRevision: g.sometimes(5, g.someRevision()),
+		MaxCreateRevision: g.sometimes(5, g.someRevision()),
 	}
 	r.Key, r.RangeEnd = g.keyRange(30)
 	if len(g.keys) <= stableSortMax {
-		r.SortTarget = sometimes(g, 25, pb.RangeRequest_SortTarget(g.IntN(5)))
+		r.SortTarget = g.sometimes(25, pb.RangeRequest_SortTarget(g.IntN(5)))
 	}
 	if g.chance(0.2) {
 		r.SortOrder = 9
@@ -163,7 +163,7 @@ func (g *generator) put() *pb.PutRequest {
 		r.Value = g.value()
 	}
 	if !r.IgnoreLease || g.chance(20) {
-		r.Lease = sometimes(g, 25, pick(g, leaseIDs...))
+		r.Lease = g.sometimes(25, g.pick(leaseIDs...))
 	}
 	return r
 }
@@ -176,7 +176,7 @@ func (g *generator) deleteRange() *pb.DeleteRangeRequest {
 
 func (g *generator) txn(depth int) *pb.TxnRequest {
 	r := &pb.TxnRequest{Success: g.operations(depth), Failure: g.operations(depth)}
-	for range pick(g, 0, 1, 1, 1, 2, 3) {
+	for range g.pick(0, 1, 1, 1, 2, 3) {
 		r.Compare = append(r.Compare, g.comparison())
 	}
 	if g.chance(0.2) {
@@ -189,7 +189,7 @@ func (g *generator) txn(depth int) *pb.TxnRequest {
 }
 
 func (g *generator) operations(depth int) (operations []*pb.RequestOp) {
-	for range pick(g, 0, 1, 1, 1, 2, 2, 3, 4) {
+	for range g.pick(0, 1, 1, 1, 2, 2, 3, 4) {
 		operation := &pb.RequestOp{}
 		switch n := g.IntN(1000); {
 		case n < 2: // An operation without a request.
@@ -213,8 +213,8 @@ func (g *generator) operations(depth int) (operations []*pb.RequestOp) {
 func (g *generator) comparison() *pb.Compare {
 	c := &pb.Compare{Result: pb.Compare_CompareResult(g.IntN(4)), Target: pb.Compare_CompareTarget(g.IntN(5))}
 	c.Key, c.RangeEnd = g.keyRange(80)
-	known := sometimes(g, 80, g.seen[string(c.Key)])
-	offset := pick[int64](g, 0, 0, 0, 0, 1, -1)
+	known := g.sometimes(80, g.seen[string(c.Key)])
+	offset := g.pick[int64](0, 0, 0, 0, 1, -1)
 	// The operand is occasionally missing or belongs to another target.
 	operand := c.Target
 	if g.chance(2) {
@@ -228,9 +228,9 @@ func (g *generator) comparison() *pb.Compare {
 	case pb.Compare_MOD:
 		c.TargetUnion = &pb.Compare_ModRevision{ModRevision: known.GetModRevision() + offset}
 	case pb.Compare_VALUE:
-		c.TargetUnion = &pb.Compare_Value{Value: pick(g, known.GetValue(), g.value())}
+		c.TargetUnion = &pb.Compare_Value{Value: g.pick(known.GetValue(), g.value())}
 	case pb.Compare_LEASE:
-		c.TargetUnion = &pb.Compare_Lease{Lease: pick(g, known.GetLease(), pick(g, leaseIDs...))}
+		c.TargetUnion = &pb.Compare_Lease{Lease: g.pick(known.GetLease(), g.pick(leaseIDs...))}
 	}
 	return c
 }

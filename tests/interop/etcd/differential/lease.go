@@ -7,19 +7,19 @@ const ttlMax = 9_000_000_000
 // leaseStep sends a Lease request. No lease expires during an episode, because the moment of an
 // expiry is not deterministic.
 func (e *episode) leaseStep(user string) {
-	id := pick(e.generator, leaseIDs...)
+	id := e.pick(leaseIDs...)
 	switch n := e.IntN(100); {
 	case n < 35:
-		ttl := pick[int64](e.generator, 3600, 3600, 86400, 1<<32, ttlMax, ttlMax+1)
+		ttl := e.pick[int64](3600, 3600, 86400, 1<<32, ttlMax, ttlMax+1)
 		e.change(call{"LeaseGrant", &pb.LeaseGrantRequest{ID: id, TTL: ttl}, user})
 	case n < 38:
 		e.grantShortLease(user)
 	case n < 50:
-		e.change(call{"LeaseRevoke", &pb.LeaseRevokeRequest{ID: sometimes(e.generator, 98, id)}, user})
+		e.change(call{"LeaseRevoke", &pb.LeaseRevokeRequest{ID: e.sometimes(98, id)}, user})
 	case n < 65:
-		e.read(call{"LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: sometimes(e.generator, 98, id)}, user})
+		e.read(call{"LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: e.sometimes(98, id)}, user})
 	case n < 92:
-		e.read(call{"LeaseTimeToLive", &pb.LeaseTimeToLiveRequest{ID: sometimes(e.generator, 98, id), Keys: e.chance(70)}, user})
+		e.read(call{"LeaseTimeToLive", &pb.LeaseTimeToLiveRequest{ID: e.sometimes(98, id), Keys: e.chance(70)}, user})
 	default:
 		e.read(call{"LeaseLeases", &pb.LeaseLeasesRequest{}, user})
 	}

@@ -138,7 +138,7 @@ type watchStreams struct {
 func (e *episode) watchStep() {
 	user := e.administrator()
 	if e.isAuthEnabled && e.chance(40) {
-		user = pick(e.generator, users[0], users[1], "", forger)
+		user = e.pick(users[0], users[1], "", forger)
 	}
 	e.isRestricted = user != e.administrator()
 	s := e.streams[user]
@@ -157,7 +157,7 @@ func (e *episode) watchStep() {
 		e.sendWatch(s, cancelRequest(99)) // An unknown ID has no response.
 	case len(s.active) > e.IntN(2*watchesMax) || len(s.active) == watchesMax:
 		e.syncStream(s)
-		e.cancelWatch(s, pick(e.generator, slices.Sorted(maps.Keys(s.active))...))
+		e.cancelWatch(s, e.pick(slices.Sorted(maps.Keys(s.active))...))
 	default:
 		e.createWatch(s)
 	}
@@ -166,13 +166,13 @@ func (e *episode) watchStep() {
 func (e *episode) createWatch(s *watchStreams) {
 	g := e.generator
 	create := &pb.WatchCreateRequest{
-		StartRevision: sometimes(g, 40, pick(g, e.someRevision(), e.someRevision(), e.revision+1+e.Int64N(4))),
+		StartRevision: g.sometimes(40, g.pick(e.someRevision(), e.someRevision(), e.revision+1+e.Int64N(4))),
 		PrevKv:        e.chance(50),
-		WatchId:       sometimes(g, 25, e.Int64N(12)),
+		WatchId:       g.sometimes(25, e.Int64N(12)),
 		Fragment:      e.chance(20),
 	}
 	create.Key, create.RangeEnd = e.keyRange(30)
-	for range pick(g, 0, 0, 0, 0, 0, 1, 1, 2) {
+	for range g.pick(0, 0, 0, 0, 0, 1, 1, 2) {
 		create.Filters = append(create.Filters, pb.WatchCreateRequest_FilterType(e.IntN(2)))
 	}
 	c := e.sendWatch(s, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
@@ -232,7 +232,7 @@ func (e *episode) syncStream(s *watchStreams) {
 	// etcd reports no progress while a watch starts in the future.
 	for _, id := range slices.Sorted(maps.Keys(s.active)) {
 		for e.revision < s.active[id].StartRevision && !e.isOver {
-			e.change(call{"Put", &pb.PutRequest{Key: []byte(pick(e.generator, e.keys...))}, e.administrator()})
+			e.change(call{"Put", &pb.PutRequest{Key: []byte(e.pick(e.keys...))}, e.administrator()})
 		}
 	}
 	if e.isOver {

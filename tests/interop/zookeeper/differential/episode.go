@@ -51,7 +51,7 @@ func (e *episode) run(count int) error {
 	// No write may name the root, so that the episode stays inside its subtree.
 	e.existing = nil
 	for e.requests < count {
-		if err := e.step(pick(&e.generator, e.sessions...)); err != nil {
+		if err := e.step(e.pick(e.sessions...)); err != nil {
 			return err
 		}
 	}
@@ -76,7 +76,7 @@ func (e *episode) step(s session) error {
 	switch choice := e.IntN(100); {
 	case choice < 3:
 		// The identity applies to the events that follow it, so the earlier ones are read first.
-		return e.sequence(s, barrier, login("digest", pick(&e.generator, logins...)))
+		return e.sequence(s, barrier, login("digest", e.pick(logins...)))
 	case choice < 5:
 		return e.reconnect(s)
 	case choice < 6:
@@ -141,7 +141,7 @@ func (e *episode) reconnect(s session) error {
 	}
 	s[0].disconnect()
 	s[1].disconnect()
-	if other := pick(&e.generator, e.sessions...); other != s {
+	if other := e.pick(e.sessions...); other != s {
 		if _, err := e.exchange(other, e.write(), e.write(), e.write(), e.write(), barrier); err != nil {
 			return err
 		}
@@ -167,9 +167,9 @@ func (e *episode) misbehave(s session) error {
 	case 2:
 		err = e.sequence(s, login("unknown", "a"))
 	case 3:
-		err = e.sequence(s, newRequest(pick[opcode](&e.generator, 10, 23, 999, -2)))
+		err = e.sequence(s, newRequest(e.pick[opcode](10, 23, 999, -2)))
 	case 4:
-		err = e.sendLength(s, pick[int32](&e.generator, -1, 1<<21, 1<<30))
+		err = e.sendLength(s, e.pick[int32](-1, 1<<21, 1<<30))
 	}
 	if err != nil {
 		return err

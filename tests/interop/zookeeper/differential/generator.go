@@ -38,7 +38,7 @@ type generator struct {
 	isAlone bool
 }
 
-func pick[T any](g *generator, choices ...T) T { return choices[g.IntN(len(choices))] }
+func (g *generator) pick[T any](choices ...T) T { return choices[g.IntN(len(choices))] }
 
 func (g *generator) percent(chance int) bool { return g.IntN(100) < chance }
 
@@ -57,21 +57,21 @@ func (g *generator) learn(r request, result *reply) {
 func (g *generator) child() string {
 	parent := g.root
 	if len(g.existing) > 0 && g.percent(70) {
-		parent = pick(g, g.existing...)
+		parent = g.pick(g.existing...)
 	}
 	if strings.Count(parent, "/") > 3 {
 		parent = g.root
 	}
-	return parent + "/" + pick(g, names...)
+	return parent + "/" + g.pick(names...)
 }
 
 // path returns a path below the root, or an invalid path.
 func (g *generator) path() string {
 	switch {
 	case g.percent(2):
-		return pick(g, g.child()+pick(g, invalidSuffixes...), "a", "a/b")
+		return g.pick(g.child()+g.pick(invalidSuffixes...), "a", "a/b")
 	case len(g.existing) > 0 && g.percent(75):
-		return pick(g, g.existing...)
+		return g.pick(g.existing...)
 	}
 	return g.child()
 }
@@ -81,7 +81,7 @@ func (g *generator) readPath() string {
 		if g.isAlone && g.percent(30) {
 			return "/"
 		}
-		return pick(g, g.root, g.root, g.root, g.root, "/zookeeper", "/zookeeper/quota")
+		return g.pick(g.root, g.root, g.root, g.root, "/zookeeper", "/zookeeper/quota")
 	}
 	return g.path()
 }
@@ -95,7 +95,7 @@ func (g *generator) readPaths() (paths []string) {
 
 func (g *generator) data() []byte {
 	if g.percent(8) {
-		return pick(g, nil, []byte{})
+		return g.pick(nil, []byte{})
 	}
 	data := make([]byte, 1+g.IntN(12))
 	if g.percent(1) {
@@ -108,7 +108,7 @@ func (g *generator) data() []byte {
 }
 
 func (g *generator) version() int32 {
-	return pick[int32](g, -1, -1, -1, -1, -1, -1, -1, 0, 0, 1, 2, -2)
+	return g.pick[int32](-1, -1, -1, -1, -1, -1, -1, 0, 0, 1, 2, -2)
 }
 
 func digest(login string) string {
@@ -121,23 +121,23 @@ func (g *generator) acl() (acl []aclEntry) {
 	if g.percent(70) {
 		return openACL
 	}
-	for range pick(g, 0, 1, 1, 2, 2, 2, 3, 3, 4, 4) {
-		permissions := pick(g, allPermissions, g.Int32N(allPermissions+1))
-		acl = append(acl, pick(g,
+	for range g.pick(0, 1, 1, 2, 2, 2, 3, 3, 4, 4) {
+		permissions := g.pick(allPermissions, g.Int32N(allPermissions+1))
+		acl = append(acl, g.pick(
 			aclEntry{permissions, "world", "anyone"},
-			aclEntry{permissions, "digest", digest(pick(g, logins...))},
-			aclEntry{permissions, "ip", pick(g, "127.0.0.1", "127.0.0.0/8", "10.0.0.1", "10.0.0.0/8")},
-			aclEntry{permissions, pick(g, "auth", "auth", "sasl", "x509"), "CN=ann"},
+			aclEntry{permissions, "digest", digest(g.pick(logins...))},
+			aclEntry{permissions, "ip", g.pick("127.0.0.1", "127.0.0.0/8", "10.0.0.1", "10.0.0.0/8")},
+			aclEntry{permissions, g.pick("auth", "auth", "sasl", "x509"), "CN=ann"},
 		))
 	}
 	if g.percent(5) {
-		acl = append(acl, pick(g, invalidACLs...))
+		acl = append(acl, g.pick(invalidACLs...))
 	}
 	return acl
 }
 
 func (g *generator) create() request {
-	path, op, flags := g.child(), pick(g, opCreate, opCreate2), pick[int32](g, 0, 0, 0, 0, 0, 1, 1, 2, 3)
+	path, op, flags := g.child(), g.pick(opCreate, opCreate2), g.pick[int32](0, 0, 0, 0, 0, 1, 1, 2, 3)
 	if g.percent(8) {
 		path = g.path()
 	}
@@ -145,13 +145,13 @@ func (g *generator) create() request {
 	case 0:
 		op, flags = opCreateContainer, 4
 	case 1:
-		op, flags = opCreateTTL, pick[int32](g, 5, 5, 6)
+		op, flags = opCreateTTL, g.pick[int32](5, 5, 6)
 	}
 	r := newRequest(op, path, g.data(), g.acl(), flags)
 	if op == opCreateTTL {
 		ttlMs := longTTLMs
 		if g.percent(5) {
-			ttlMs = pick[int64](g, 0, -1, 1<<40)
+			ttlMs = g.pick[int64](0, -1, 1<<40)
 		}
 		r.fields = append(r.fields, ttlMs)
 	}
@@ -170,13 +170,13 @@ func (g *generator) write() request {
 
 // multi returns a transaction. Its operations often name the same znode.
 func (g *generator) multi() request {
-	operations := make([]request, pick(g, 0, 1, 2, 2, 2, 3, 3, 4, 6))
+	operations := make([]request, g.pick(0, 1, 2, 2, 2, 3, 3, 4, 6))
 	for index := range operations {
 		operations[index] = g.write()
 		if g.percent(15) {
 			operations[index] = newRequest(opCheck, g.readPath(), g.version())
 		} else if index > 0 && operations[index-1].op != opCheck && g.percent(35) {
-			operations[index].fields[0] = operations[index-1].fields[0].(string) + pick(g, "", "", "/a")
+			operations[index].fields[0] = operations[index-1].fields[0].(string) + g.pick("", "", "/a")
 		}
 	}
 	return newRequest(opMulti, operations)
@@ -185,7 +185,7 @@ func (g *generator) multi() request {
 func (g *generator) multiRead() request {
 	operations := make([]request, g.IntN(5))
 	for index := range operations {
-		operations[index] = newRequest(pick(g, opGetData, opGetChildren), g.readPath(), false)
+		operations[index] = newRequest(g.pick(opGetData, opGetChildren), g.readPath(), false)
 	}
 	return newRequest(opMultiRead, operations)
 }
@@ -222,15 +222,15 @@ func (g *generator) wellFormed() request {
 	case choice < 50:
 		return newRequest(opSetACL, g.path(), g.acl(), g.version())
 	case choice < 79:
-		return newRequest(pick(g, opExists, opGetData, opGetChildren, opGetChildren2), g.readPath(), g.percent(50))
+		return newRequest(g.pick(opExists, opGetData, opGetChildren, opGetChildren2), g.readPath(), g.percent(50))
 	case choice < 82:
 		return g.multiRead()
 	case choice < 90:
-		return newRequest(pick(g, opGetACL, opGetACL, opCountChildren, opGetEphemerals, opSync), g.readPath())
+		return newRequest(g.pick(opGetACL, opGetACL, opCountChildren, opGetEphemerals, opSync), g.readPath())
 	case choice < 93:
 		return newRequest(opAddWatch, g.readPath(), g.Int32N(2))
 	case choice < 99:
-		return newRequest(pick(g, opCheckWatches, opRemoveWatches), g.readPath(), 1+g.Int32N(5))
+		return newRequest(g.pick(opCheckWatches, opRemoveWatches), g.readPath(), 1+g.Int32N(5))
 	}
-	return newRequest(pick(g, opWhoAmI, opPing))
+	return newRequest(g.pick(opWhoAmI, opPing))
 }

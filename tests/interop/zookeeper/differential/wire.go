@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 )
 
 // opcode is the type of a request.
@@ -84,19 +85,20 @@ type lastSeen struct{}
 func newRequest(op opcode, fields ...any) request { return request{op: op, fields: fields} }
 
 func (r request) String() string {
-	text := r.op.String()
+	var text strings.Builder
+	text.WriteString(r.op.String())
 	for _, field := range r.fields {
 		switch field.(type) {
 		case string, []string, []byte:
-			text += fmt.Sprintf(" %.60q", field)
+			fmt.Fprintf(&text, " %.60q", field)
 		default:
-			text += fmt.Sprintf(" %v", field)
+			fmt.Fprintf(&text, " %v", field)
 		}
 	}
 	if r.cut > 0 {
-		text += fmt.Sprintf(" without its last %d bytes", r.cut)
+		fmt.Fprintf(&text, " without its last %d bytes", r.cut)
 	}
-	return text
+	return text.String()
 }
 
 // encode appends fields in ZooKeeper's Jute format. A nil byte slice is a null buffer.
