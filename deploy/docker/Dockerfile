@@ -3,7 +3,7 @@
 # Add --build-arg HOLDFAST_COMMIT=$(git rev-parse --short HEAD) to have `holdfast --version` print the commit.
 # `scripts/release` assembles this image without a container engine: keep the files in step with tests/harness/image.py.
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
 WORKDIR /source
 COPY . .

@@ -12,7 +12,7 @@ pub fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         // `server/build.rs` sets this variable to the Git commit.
         let commit = option_env!("BUILD_COMMIT").filter(|commit| !commit.is_empty());
-        let commit = commit.map(|commit| format!("commit {commit}, ")).unwrap_or_default();
+        let commit = commit.map_or_default(|commit| format!("commit {commit}, "));
         format!("{} ({commit}feature level {SUPPORTED_LEVEL})", env!("CARGO_PKG_VERSION"))
     });
     &VERSION

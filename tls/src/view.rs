@@ -66,7 +66,7 @@ impl<'a> View<'a> {
         if position == Position::LeafWithCommonName
             && original.extension(ALTERNATIVE_NAMES).is_none()
         {
-            extensions.extend(original.common_name().map(alternative_name).unwrap_or_default());
+            extensions.extend(original.common_name().map_or_default(alternative_name));
         }
         let extensions = element(EXTENSIONS, &[&element(SEQUENCE, &[&extensions])]);
         let signed = element(SEQUENCE, &[VERSION_3, original.body, &extensions]);

@@ -177,7 +177,7 @@ fn producer_options(request: &Value) -> ProducerOptions {
 }
 
 fn key_operations(request: &Value) -> Vec<Operation> {
-    request.get("operations").map(operations).unwrap_or_default()
+    request.get("operations").map_or_default(operations)
 }
 
 fn messages_max(request: &Value) -> Option<usize> {

@@ -326,7 +326,7 @@ impl CheckpointWriter {
         if let Some(chunk) = self.waiting.front() {
             let end = chunk.offset + chunk.buf.len() as u64;
             if end > self.allocated {
-                self.fallback_bytes = Some(self.allocated).filter(|_| self.growth_bytes > 0);
+                self.fallback_bytes = (self.growth_bytes > 0).then_some(self.allocated);
                 self.grow_to(end + self.growth_bytes, disk);
                 return;
             }

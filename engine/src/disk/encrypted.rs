@@ -215,13 +215,13 @@ impl Encryption {
     /// other write starts with a magic number, so zeros within data are always encrypted.
     fn encrypt(&mut self, first: u128, offset: u64, buf: &mut WriteBuf) {
         let plaintext = buf.as_slice();
-        if plaintext.chunks_exact(SECTOR_BYTES).all(|sector| sector == BLANK_SECTOR) {
+        if plaintext.as_chunks::<SECTOR_BYTES>().0.iter().all(|sector| *sector == BLANK_SECTOR) {
             return;
         }
         let bytes = plaintext.len();
         let mut ciphertext = self.buffers.take(bytes);
-        let outputs = ciphertext.as_mut_slice().chunks_exact_mut(BLOCK_BYTES);
-        let blocks = plaintext.chunks_exact(BLOCK_BYTES).zip(outputs);
+        let outputs = ciphertext.as_mut_slice().as_chunks_mut::<BLOCK_BYTES>().0;
+        let blocks = plaintext.as_chunks::<BLOCK_BYTES>().0.iter().zip(outputs);
         for ((input, output), tweak) in blocks.zip(tweaks(first, offset)) {
             self.cipher.get_mut().encrypt(tweak, input, output);
         }
@@ -239,8 +239,8 @@ impl Encryption {
             }
             (Completing::Decrypt { first, offset }, Ok(Done::Read { buf, read })) => {
                 // A truncated file can end within a block. The bytes before its end still decrypt.
-                let blocks = buf.as_mut_slice().chunks_exact_mut(BLOCK_BYTES);
-                let blocks = blocks.take(read.div_ceil(BLOCK_BYTES));
+                let blocks = buf.as_mut_slice().as_chunks_mut::<BLOCK_BYTES>().0;
+                let blocks = blocks.iter_mut().take(read.div_ceil(BLOCK_BYTES));
                 for (block, tweak) in blocks.zip(tweaks(first, offset)) {
                     decrypt_block(&mut **self.cipher.get_mut(), tweak, block);
                 }
@@ -253,14 +253,14 @@ impl Encryption {
 /// Decrypts a block, except for its sectors of zeros. Those were never written, or were erased.
 fn decrypt_block(cipher: &mut dyn Cipher, tweak: u128, block: &mut [u8]) {
     let mut is_blank = [false; BLOCK_BYTES / SECTOR_BYTES];
-    for (is_blank, sector) in is_blank.iter_mut().zip(block.chunks_exact(SECTOR_BYTES)) {
-        *is_blank = sector == BLANK_SECTOR && !mutant::is(Mutant::BlankSectorDecrypted);
+    for (is_blank, sector) in is_blank.iter_mut().zip(block.as_chunks::<SECTOR_BYTES>().0) {
+        *is_blank = *sector == BLANK_SECTOR && !mutant::is(Mutant::BlankSectorDecrypted);
     }
     if is_blank.iter().all(|is_blank| *is_blank) {
         return;
     }
     cipher.decrypt(tweak, block);
-    for (is_blank, sector) in is_blank.into_iter().zip(block.chunks_exact_mut(SECTOR_BYTES)) {
+    for (is_blank, sector) in is_blank.into_iter().zip(block.as_chunks_mut::<SECTOR_BYTES>().0) {
         if is_blank {
             sector.fill(0);
         }
@@ -271,7 +271,9 @@ fn decrypt_block(cipher: &mut dyn Cipher, tweak: u128, block: &mut [u8]) {
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) fn decrypt_file(cipher: &mut dyn Cipher, path: &str, offset: u64, content: &mut [u8]) {
     if let Storage::Ciphertext(first) = Storage::of(path) {
-        for (block, tweak) in content.chunks_exact_mut(BLOCK_BYTES).zip(tweaks(first, offset)) {
+        for (block, tweak) in
+            content.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().zip(tweaks(first, offset))
+        {
             decrypt_block(cipher, tweak, block);
         }
     }

@@ -92,7 +92,7 @@ pub(super) fn run_steps(world: &mut World, script: &[u8]) {
 /// Runs a script on an open engine, then crashes.
 pub(super) fn continue_run(world: &mut World, script: &[u8]) {
     let mut runner = Runner::resume(world);
-    for (number, step) in script.chunks_exact(2).take(STEPS_MAX).enumerate() {
+    for (number, step) in script.as_chunks::<2>().0.iter().take(STEPS_MAX).enumerate() {
         runner.step(world, step[0], step[1], number);
         world.count_slots();
     }

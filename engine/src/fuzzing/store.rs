@@ -22,7 +22,7 @@ pub fn store_ops(data: &[u8]) {
     let mut world = world.encrypted_if(is_encrypted(script));
     world.open_and_check("first open");
     let mut runner = Runner::resume(&mut world);
-    for (number, step) in script.chunks_exact(2).take(STEPS_MAX).enumerate() {
+    for (number, step) in script.as_chunks::<2>().0.iter().take(STEPS_MAX).enumerate() {
         let [op, amount] = [step[0], step[1]];
         match op >> 4 {
             8 | 9 => read_entries(&mut world, u64::from(op & 15), u64::from(amount)),

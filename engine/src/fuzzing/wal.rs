@@ -69,7 +69,7 @@ pub fn wal_crash_images(seed: u64, counters: &mut WalCounters) {
         (0..2 * STEPS_MAX).map(|_| random.nonzero().to_le_bytes()[0]).collect();
     // A uniform script writes too little to fill the log or to reuse its files.
     if seed % 2 == 1 {
-        for step in script.chunks_exact_mut(4) {
+        for step in script.as_chunks_mut::<4>().0 {
             (step[0], step[1]) = (step[0] % 12, step[1] | 0xc0);
         }
     }
@@ -129,7 +129,8 @@ impl Harness {
 
     fn run(mut self, script: &[u8], checks_every_point: bool) -> WalCounters {
         let mut log = self.open_and_check(&Expected::default());
-        let steps = script.chunks_exact(2).take(STEPS_MAX).map(|step| (step[0] % 32, step[1]));
+        let steps =
+            script.as_chunks::<2>().0.iter().take(STEPS_MAX).map(|step| (step[0] % 32, step[1]));
         for (op, amount) in steps.chain([(31, 0)]) {
             let before_end = |count: u8| log.last_index().saturating_sub((amount % count).into());
             match op {

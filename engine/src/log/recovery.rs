@@ -384,7 +384,7 @@ impl<'a> Recovery<'a> {
         segments: &mut VecDeque<Scanned>,
     ) -> Result<(), OpenError> {
         self.lost_segment = None;
-        let marked = segments.back().map(|it| it.scan.marked_start()).unwrap_or_default();
+        let marked = segments.back().map_or_default(|it| it.scan.marked_start());
         self.recorded_start = newest.log_start.max(marked);
         let log_start = self.log_start();
         let mut may_be_released = segments.iter().any(|it| self.reaches_sole_checkpoint(it));
@@ -588,7 +588,7 @@ impl<'a> Recovery<'a> {
     ) -> Result<RecoveredLog, OpenError> {
         let blank = self.starts.iter().filter(|(_, start)| **start == Start::Blank);
         let mut log = RecoveredLog {
-            hard_state: newest.map(|header| header.hard_state).unwrap_or_default(),
+            hard_state: newest.map_or_default(|header| header.hard_state),
             index: LogIndex::default(),
             locations: EntryLocations::starting_after(self.applied()),
             chain: VecDeque::new(),
@@ -598,7 +598,7 @@ impl<'a> Recovery<'a> {
             watermark_seq: 0,
             committed: 0,
             recorded_start: self.recorded_start.index,
-            prev: newest.map(|header| header.prev).unwrap_or_default(),
+            prev: newest.map_or_default(|header| header.prev),
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
             epoch: newest.map_or(0, |header| header.epoch),

@@ -56,7 +56,7 @@ impl Seek {
         tag: LogTag,
     ) -> Option<(FrameRun, FrameRun)> {
         let run = &self.run;
-        let blocks = (self.offset..).step_by(BLOCK_BYTES).zip(window.chunks_exact(BLOCK_BYTES));
+        let blocks = (self.offset..).step_by(BLOCK_BYTES).zip(window.as_chunks::<BLOCK_BYTES>().0);
         let mut splits = blocks.filter_map(|(end, block)| {
             let (header, _) = FrameHeader::decode(tag, block).ok()?;
             let is_own =

@@ -363,7 +363,7 @@ pub(crate) fn encode(
     assert!(frame.len() == padded_frame_bytes(body_bytes));
     let (head, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
     let (table, mut payloads) = body.split_at_mut(records.len() * RECORD_HEADER_BYTES);
-    for (row, record) in table.chunks_exact_mut(RECORD_HEADER_BYTES).zip(records) {
+    for (row, record) in table.as_chunks_mut::<RECORD_HEADER_BYTES>().0.iter_mut().zip(records) {
         let bytes = record.payload().len();
         let (payload, rest) = payloads.split_at_mut(bytes.next_multiple_of(RECORD_ALIGN_BYTES));
         let (payload, padding) = payload.split_at_mut(bytes);
@@ -458,7 +458,7 @@ fn records_of(
     }
     let mut start = FRAME_HEADER_BYTES + table_bytes;
     let is_verified = verify == Verify::Everything && !mutant::is(Mutant::PayloadNotVerified);
-    for row in table.chunks_exact(RECORD_HEADER_BYTES) {
+    for row in table.as_chunks::<RECORD_HEADER_BYTES>().0 {
         let (mut record, checksum) = decode_row(row, start).ok_or(Check::Kind)?;
         if record.at.index > NUMBER_MAX || record.at.term == TERM_UNKNOWN {
             return Err(Check::Range);

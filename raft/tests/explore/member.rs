@@ -192,7 +192,7 @@ impl Member {
             log,
             committed: log.front(u32::try_from(self.raft.commit_index().0).unwrap()),
             kept,
-            discarded: self.disk.discarded.as_ref().map(|it| Terms::of(&it.1)).unwrap_or_default(),
+            discarded: self.disk.discarded.as_ref().map_or_default(|it| Terms::of(&it.1)),
             possible,
             proposed: entries.iter().filter(|entry| entry.kind == Kind::Normal).count(),
             writes: self.disk.unacknowledged.len(),

@@ -24,7 +24,7 @@ impl Terms {
     }
 
     pub(crate) fn count(self) -> u32 {
-        (u128::BITS - self.0.leading_zeros()).div_ceil(4)
+        self.0.bit_width().div_ceil(4)
     }
 
     /// The first `count` entries.

@@ -360,7 +360,7 @@ mod tests {
     fn problem(preflight: &Preflight, figures: &[(&str, u64)], is_emptied: bool) -> String {
         let node = figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
         let decided = preflight.decide(&NodeFigures(vec![[].into(), node]), is_emptied);
-        decided.err().map(|failure| failure.message).unwrap_or_default()
+        decided.err().map_or_default(|failure| failure.message)
     }
 
     /// Regression: a restore began although a node reported that it had no room for the data.

@@ -228,7 +228,7 @@ fn show(file: &std::path::Path, format: Format) -> Result<Exit, Failure> {
     for (place, certificate) in certificates.iter().enumerate() {
         let Certificate { names, issuer, begins, ends, is_authority } = certificate;
         let parsed = bundle.certificates.get(place).and_then(|der| authority::parse(der));
-        let serial = parsed.map(|it| tls::format_serial(it.raw_serial())).unwrap_or_default();
+        let serial = parsed.map_or_default(|it| tls::format_serial(it.raw_serial()));
         if format == Format::Json {
             output.json(&json!({
                 "names": names, "authority": is_authority, "issuer": issuer,

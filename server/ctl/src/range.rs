@@ -125,7 +125,7 @@ impl RangeArgs {
         if let Some(word) = positional {
             return Ok(alone(bytes_of(word.clone())));
         }
-        let start = self.from.clone().map(bytes_of).unwrap_or_default();
+        let start = self.from.clone().map_or_default(bytes_of);
         Ok(KeyRange { start, end: self.to.clone().map(bytes_of) })
     }
 

@@ -140,7 +140,7 @@ impl Tree {
         let mut data = value.unwrap_or_default();
         if record.data == DataForm::Staged {
             let staged = self.get(&keys::staged_data(&data)).await?;
-            data = staged.map(|item| item.value).unwrap_or_default();
+            data = staged.map_or_default(|item| item.value);
         }
         if data.len() != record.data_bytes as usize {
             return Err(inconsistent(path));

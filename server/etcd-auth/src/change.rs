@@ -247,7 +247,7 @@ impl<'a> Edit<'a> {
         // Delete leftover records, so that the new user inherits no role assignment or token that
         // was created while an earlier user of this name was being deleted.
         self.delete_records_of_user(user);
-        self.put(Record::User(user).to_key(), password.map(|it| it.0.clone()).unwrap_or_default());
+        self.put(Record::User(user).to_key(), password.map_or_default(|it| it.0.clone()));
         Ok(())
     }
 

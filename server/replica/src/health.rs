@@ -37,7 +37,7 @@ impl HealthReporter {
         }
         for peer in cx.peers.linked() {
             let Some(link) = cx.peers.link_supporting(peer, HEALTH_LEVEL) else { continue };
-            let sent = self.sent.remove(&peer).map(|(_, health)| health).unwrap_or_default();
+            let sent = self.sent.remove(&peer).map_or_default(|(_, health)| health);
             if sent != own {
                 cx.out.send(peer, link, Lane::Urgent, PeerMessage::Health(own.clone()));
             }
@@ -66,7 +66,7 @@ pub(crate) fn cluster_report(
     };
     let others = raft.peers().filter_map(|peer| {
         peers.link_supporting(peer.id, HEALTH_LEVEL)?;
-        Some((peer.id, peers.health(peer.id).map(|(it, _)| it.clone()).unwrap_or_default()))
+        Some((peer.id, peers.health(peer.id).map_or_default(|(it, _)| it.clone())))
     });
     for (NodeId(id), health) in others.chain([(raft.id(), own_health(raft, peers, conditions))]) {
         report.conditions.insert(id, health.conditions);

@@ -60,7 +60,7 @@ pub async fn serve(
         first.as_ref().ok().and_then(|it| Hello::decode(it.header.kind, it.body.clone()).ok());
     let version =
         hello.as_ref().map(|it| it.version_max).filter(|it| *it < protocol::PROTOCOL_VERSION);
-    let name = hello.map(|hello| hello.client).unwrap_or_default();
+    let name = hello.map_or_default(|hello| hello.client);
     let caller = match &first {
         // Boxed, so that the task does not keep the login's memory for the whole connection.
         Ok(frame) => Box::pin(log_in(&service, &stream, frame.body.clone(), &name, &slot)).await,

@@ -263,7 +263,7 @@ impl Cluster {
             budget: Arc::new(Budget::new(budget_bytes)),
             gate,
             // In an async test, the test's runtime stands in for the replica's thread.
-            inline_slots: Handle::try_current().map(InlineSlots::on).unwrap_or_default(),
+            inline_slots: Handle::try_current().map_or_default(InlineSlots::on),
             limits,
             cluster_id: membership.founding.cluster_id(),
             node: id,

@@ -45,7 +45,7 @@ type IndexKey = SmallVec<u8, 128>;
 #[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
 fn index_key(end: u64, key: &[u8]) -> IndexKey {
     let mut index_key = IndexKey::from(end.to_be_bytes());
-    index_key.extend_from_slice(key);
+    index_key.extend_from_slice_copy(key);
     index_key
 }
 

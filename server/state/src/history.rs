@@ -194,7 +194,7 @@ impl History {
 
     /// Returns the time and user of the newest revision, or zeros if they are unknown.
     pub(crate) fn newest_meta(&self) -> RevisionMeta {
-        self.meta_spans.back().map(|span| span.meta).unwrap_or_default()
+        self.meta_spans.back().map_or_default(|span| span.meta)
     }
 
     /// Sets the time and user of the newest revision in a history that has none of its changes.
@@ -601,7 +601,7 @@ pub(crate) fn position_before(revision: u64) -> ChangePosition {
 /// Returns the time and user of `revision`, or zeros if `meta_spans` begin after it.
 pub(crate) fn meta_in(meta_spans: &[MetaSpan], revision: u64) -> RevisionMeta {
     let later = meta_spans.partition_point(|span| span.revision <= revision);
-    later.checked_sub(1).map(|last| meta_spans[last].meta).unwrap_or_default()
+    later.checked_sub(1).map_or_default(|last| meta_spans[last].meta)
 }
 
 /// The iterator that [`History::versions`] returns.

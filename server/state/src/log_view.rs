@@ -219,7 +219,7 @@ impl<'a> LogView<'a> {
     ) -> impl Iterator<Item = (Bytes, Cursor)> + use<'a> {
         let [mut start, end] = self.log().cursors(kind);
         let name_offset = start.len();
-        start.extend_from_slice(first);
+        start.extend_from_slice_copy(first);
         self.keys.range(&start, Some(&end)).filter_map(move |(key, item)| {
             let name = Bytes::copy_from_slice(key.bytes().get(name_offset..)?);
             Some((name, Cursor::decode(inline(item))?))

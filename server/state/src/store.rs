@@ -478,7 +478,7 @@ impl Store {
     /// once is slow.
     pub(crate) fn dismantle(self) -> DeferredDrop {
         let Store { keys, history, .. } = self;
-        let (changes, tombstones) = history.map(History::into_parts).unwrap_or_default();
+        let (changes, tombstones) = history.map_or_default(History::into_parts);
         keys.dismantle().with(tombstones).with_changes(changes)
     }
 

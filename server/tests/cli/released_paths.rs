@@ -6,6 +6,7 @@
 //! list as it is and add an alias to the crate's `compat` module.
 
 #![allow(
+    clippy::unneeded_wildcard_pattern,
     dead_code,
     elided_lifetimes_in_paths,
     unused_imports,

@@ -137,7 +137,8 @@ pub fn put_packet(out: &mut BytesMut, encode: impl FnOnce(&mut BytesMut)) {
     out.put_i32(0);
     encode(out);
     let length = out.len() - start - size_of::<i32>();
-    put_length(&mut &mut out[start..], length);
+    let mut prefix = &mut out[start..];
+    put_length(&mut prefix, length);
 }
 
 /// Appends the length of a buffer or list.

@@ -295,7 +295,7 @@ mod tests {
             assert_eq!(data_of(&node(path)), data(path));
         }
         let expected = paths.into_iter().flat_map(|path| [node(path), data(path)]);
-        assert!(list.iter().map(|it| Key::from(&it[..])).eq(expected));
+        assert!(list.iter().map(Key::from).eq(expected));
     }
 
     #[test]

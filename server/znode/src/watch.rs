@@ -148,7 +148,7 @@ impl Watches {
     /// Returns the number and the memory of a subscriber's watches.
     pub fn usage(&self, id: u64) -> WatchUsage {
         let usage = |it: &Subscriber| WatchUsage { count: it.paths.len(), bytes: it.bytes };
-        self.subscribers.get(&id).map(usage).unwrap_or_default()
+        self.subscribers.get(&id).map_or_default(usage)
     }
 
     /// Limits the memory of a subscriber's watches. A watch beyond it is not set, and the subscriber

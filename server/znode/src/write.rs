@@ -149,7 +149,7 @@ impl<T: TreeMut> Execution<'_, T> {
         let sequence = is_sequential.then_some(parent.node.record.creates);
         let numbered = sequence.map(|sequence| {
             let mut path = Key::from(path);
-            path.extend_from_slice(&sequence_suffix(sequence));
+            path.extend_from_slice_copy(&sequence_suffix(sequence));
             path
         });
         let path = numbered.as_deref().unwrap_or(path);

@@ -45,7 +45,7 @@ pub(crate) fn user_names(identities: &Identities) -> Vec<(Scheme, String)> {
     let name = |(scheme, id): (Scheme, &[u8])| {
         let text = String::from_utf8_lossy(id);
         let name = match scheme {
-            Scheme::Ip => address_of(id).map(|address| address.to_string()).unwrap_or_default(),
+            Scheme::Ip => address_of(id).map_or_default(|address| address.to_string()),
             Scheme::Digest => text.split(':').next().unwrap_or_default().to_owned(),
             Scheme::World | Scheme::X509 | Scheme::Sasl | Scheme::Super => text.into_owned(),
         };

@@ -319,7 +319,7 @@ fn describe_failure(what: &str, Failure { at_us, reason }: &Failure) -> String {
 }
 
 fn replay(args: &Args, seed: u64) -> String {
-    let mutant = args.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
+    let mutant = args.mutant.as_ref().map_or_default(|name| format!(" --mutant {name}"));
     let profile = args.profile_of(seed).name();
     format!("replay: holdfast-sim --seed {seed} --profile {profile} --trace{mutant}")
 }

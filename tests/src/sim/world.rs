@@ -684,7 +684,7 @@ impl World {
         for id in self.ctx.fault_budget.victims().into_iter().filter(|_| is_first) {
             let committed = self.ctx.oracle.committed();
             let replica = self.node(id).replica();
-            let faulty = replica.map(|replica| replica.raft().faulty()).unwrap_or_default();
+            let faulty = replica.map_or_default(|replica| replica.raft().faulty());
             if !faulty.is_empty() && self.ctx.fault_budget.guarantee() == Guarantee::Survival {
                 let reason =
                     || format!("no peer repaired the corrupt entries of node {id}: {faulty:?}");

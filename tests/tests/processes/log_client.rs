@@ -1,5 +1,4 @@
 //! Tests the Rust client's logs and records against real nodes.
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fmt::Debug;
 use std::pin::pin;

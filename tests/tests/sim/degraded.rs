@@ -106,7 +106,7 @@ fn fixed_timeouts_break_the_bounds_in_every_kind_of_slowness() {
     ] {
         let seed = seeds(|scenario| scenario.condition == condition)[0];
         let (_, result) = run(Options { mutant, ..Options::new(Profile::Degraded, seed) });
-        let reason = result.err().map(|failure| failure.reason).unwrap_or_default();
+        let reason = result.err().map_or_default(|failure| failure.reason);
         assert!(reason.starts_with(&format!("{condition:?}")), "{condition:?}: {reason:?}");
     }
 }

@@ -18,7 +18,7 @@ fn handles_and_their_futures_keep_their_traits() {
     handle::<(Client, Session, LockGuard, Leadership, Observer, Watcher)>();
     handle::<(Pages, OptimisticTxn, Pipeline, BulkClient, Connection)>();
     unwind_safe::<(Client, Pages, OptimisticTxn)>();
-    let _check: fn(Session, Watcher, Pipeline) = |session, mut watcher, mut pipeline| {
+    _ = |session: Session, mut watcher: Watcher, mut pipeline: Pipeline| {
         shareable(session.client().get("k"));
         shareable(session.client().lock("l", Wait::Try, TTL, ""));
         shareable(session.campaign("l", "v", Wait::Try));

@@ -373,7 +373,7 @@ impl Retries {
         let (Failure { message, hint, .. }, now_ms) = (fault.failure(), Clock::start().wall_ms());
         if now_ms.abs_diff(self.logged_ms) >= LOG_EVERY_MS {
             self.logged_ms = now_ms;
-            let hint = hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+            let hint = hint.as_ref().map_or_default(|hint| format!("; {hint}"));
             tracing::warn!("{} failed, and will be retried: {message}{hint}", self.job);
         }
         self.failures = self.failures.saturating_add(1);

@@ -18,7 +18,7 @@ const ISSUED: &str = "issued";
 
 /// Records a certificate durably, and returns the path of its copy.
 pub(super) fn add(dir: &Path, name: &str, der: &[u8]) -> Result<PathBuf, Failure> {
-    let serial = parse(der).map(|it| format_serial(it.raw_serial())).unwrap_or_default();
+    let serial = parse(der).map_or_default(|it| format_serial(it.raw_serial()));
     let folder = dir.join(ISSUED).join(name);
     let path = folder.join(format!("{serial}.crt"));
     let write = || {

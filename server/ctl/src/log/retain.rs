@@ -62,9 +62,8 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
         log.retain(change).await?;
     }
     let discard = before.as_ref().zip(preview.as_ref());
-    let discard =
-        discard.map(|(before, after)| Discard::between(before, after)).unwrap_or_default();
-    let LogRetention { age_ms, bytes } = before.map(|status| status.retention).unwrap_or_default();
+    let discard = discard.map_or_default(|(before, after)| Discard::between(before, after));
+    let LogRetention { age_ms, bytes } = before.map_or_default(|status| status.retention);
     let retention =
         LogRetention { age_ms: args.age.unwrap_or(age_ms), bytes: args.bytes.unwrap_or(bytes) };
     print_limits(args, retention)?;

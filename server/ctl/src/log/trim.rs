@@ -41,7 +41,7 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     } else {
         log.trim(args.before).await?;
         let after = log.status().await?;
-        after.map(|after| Discard::between(&before, &after)).unwrap_or_default()
+        after.map_or_default(|after| Discard::between(&before, &after))
     };
     discard.notify(args.dry_run);
     let result = json!({ "before": args.before, "trimmed": !args.dry_run });

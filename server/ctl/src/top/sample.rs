@@ -67,7 +67,7 @@ impl Rate {
             (0..Latencies::BUCKETS).map(count).collect()
         };
         let mut counts_now = counts(now);
-        let counts_before = before.map(counts).unwrap_or_default();
+        let counts_before = before.map_or_default(counts);
         // Subtract the previous sample, unless a counter has decreased. In that case the node has
         // restarted, and its counters began at zero.
         if counts_before.iter().zip(&counts_now).all(|(before, now)| before <= now) {

@@ -152,7 +152,7 @@ impl Writer {
         let elements = mem::take(&mut self.leaf);
         self.leaf_size = BucketSize::default();
         let page = self.write_node(LEAF_PAGE, elements.len(), &encode_leaf(0, &elements));
-        let first_key = elements.first().map(|(key, _)| key.clone()).unwrap_or_default();
+        let first_key = elements.first().map_or_default(|(key, _)| key.clone());
         self.leaves.push(Child { first_key, page });
     }
 

@@ -88,7 +88,7 @@ impl Observer {
         }
         let response = next_leader(&self.queue).await?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let key = KeyRange::key(response.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default());
+        let key = KeyRange::key(response.kv.as_ref().map_or_default(|kv| kv.key.clone()));
         self.leader = Some(Changes::after(call, revision, key, EventKind::Any).await?);
         Ok(response)
     }

@@ -26,7 +26,8 @@ async fn connect() -> (Cluster, Client, RawClient) {
 fn flagged(bytes: &[u8]) -> Vec<u8> {
     let mut body = frame(&()).to_vec();
     body[0] = 1;
-    bytes::BufMut::put_u32(&mut &mut body[1..], bytes.len().try_into().unwrap());
+    let mut length = &mut body[1..];
+    bytes::BufMut::put_u32(&mut length, bytes.len().try_into().unwrap());
     [&body, bytes].concat()
 }
 

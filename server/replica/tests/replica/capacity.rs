@@ -27,7 +27,7 @@ pub(crate) fn random_key(number: u64) -> Bytes {
         word = word.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
         word.to_le_bytes()
     };
-    [b'r'].into_iter().chain((0..25).flat_map(&mut next)).collect()
+    std::iter::once(b'r').chain((0..25).flat_map(&mut next)).collect()
 }
 
 /// Advances the time, and restarts any node that discards its data, as its process does.

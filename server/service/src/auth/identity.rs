@@ -229,7 +229,7 @@ impl Claims<'_> {
     fn certified(&self, service: &Service, state: &State) -> Caller {
         let identify =
             |it| service.authenticator.identify(self.source(), it, state.access_control());
-        self.certificate.map(identify).unwrap_or_default()
+        self.certificate.map_or_default(identify)
     }
 
     fn audit(&self, service: &Service, error: &AuthError) {

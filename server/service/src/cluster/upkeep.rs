@@ -72,7 +72,7 @@ impl Upkeep {
         let metadata = cluster.metadata();
         let (me, roster) = {
             let gate = self.service.gate.lock();
-            (gate.me(), gate.view().map(|view| view.roster.clone()).unwrap_or_default())
+            (gate.me(), gate.view().map_or_default(|view| view.roster.clone()))
         };
         self.publish_moved(&metadata, &roster);
         if roster.get(me.id).is_some() {

@@ -116,7 +116,7 @@ fn load_of(usage: ClientUsage) -> ClientLoad {
     ClientLoad {
         id: usage.id,
         api: usage.source.api.name().to_owned(),
-        address: usage.source.address.map(|it| it.to_string()).unwrap_or_default(),
+        address: usage.source.address.map_or_default(|it| it.to_string()),
         user: usage.user.unwrap_or_default(),
         requests: usage.requests,
         received_bytes: usage.received_bytes,

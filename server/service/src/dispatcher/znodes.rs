@@ -124,7 +124,7 @@ impl<S: ReplySink> Dispatcher<S> {
         match op {
             ZnodeOp::Open { password, timeout_ms } => {
                 self.link().awaits_login = !self.is_admitted_to_znodes();
-                let from = self.source().address.map(|peer| format!(" {peer}")).unwrap_or_default();
+                let from = self.source().address.map_or_default(|peer| format!(" {peer}"));
                 let label = format!("zookeeper{from}");
                 let open: Command<'_, &[Write]> =
                     Command::Open { password, timeout_ms, label: label.as_bytes() };

@@ -181,7 +181,7 @@ impl<'a> LogKeys<'a> {
 pub(crate) fn parse_timer(key: &[u8]) -> Option<(u64, LogKeys<'_>)> {
     let rest = key.strip_prefix(LOG_KEYS)?.strip_prefix(&[TIMERS])?;
     let (digits, name) = rest.split_at_checked(SEQUENTIAL_DIGITS)?;
-    Some((number(digits)?, LogKeys(name))).filter(|_| is_log_name(name))
+    is_log_name(name).then_some((number(digits)?, LogKeys(name)))
 }
 
 /// Decodes a key of a queue of markers into its log.
@@ -222,7 +222,7 @@ fn number(digits: &[u8]) -> Option<u64> {
 fn joined(parts: &[&[u8]]) -> LogKey {
     let mut key = LogKey::from(LOG_KEYS);
     for part in parts {
-        key.extend_from_slice(part);
+        key.extend_from_slice_copy(part);
     }
     key
 }

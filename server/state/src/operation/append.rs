@@ -41,7 +41,7 @@ impl Operations<'_> {
 /// several such keys.
 pub(crate) fn joined(prefix: &[u8], digits: &[u8]) -> SmallVec<u8, 64> {
     let mut key = SmallVec::from(prefix);
-    key.extend_from_slice(digits);
+    key.extend_from_slice_copy(digits);
     key
 }
 

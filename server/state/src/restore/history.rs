@@ -107,7 +107,7 @@ impl HistoryBuilder {
     ) -> Result<(), Problem> {
         let last = self.history.changes().end().checked_sub(links.distance);
         let last = last.ok_or("it refers to a change before the history")?;
-        self.append(keys, key, after, Some(last).filter(|_| links.distance > 0))
+        self.append(keys, key, after, (links.distance > 0).then_some(last))
     }
 
     /// Returns the changes so far.

@@ -223,7 +223,7 @@ impl Execution<'_, '_> {
             let is_restored = view.is_restoring();
             return Err(if is_restored { AbortReason::BadPosition } else { AbortReason::LogBusy });
         }
-        let before = last.map(|batch| batch.mark).unwrap_or_default();
+        let before = last.map_or_default(|batch| batch.mark);
         let bytes = length_u32(operation.value.len());
         let mut mark = Mark {
             first,

@@ -103,7 +103,7 @@ impl Model {
             Write::Create { data, acl, mode, is_sequential, .. } => {
                 let parent = self.open(sender, parent_of(path), Permissions::CREATE)?;
                 let sequence = is_sequential.then_some(parent.creates);
-                let number = sequence.map(|it| format!("{it:010}")).unwrap_or_default();
+                let number = sequence.map_or_default(|it| format!("{it:010}"));
                 let (path, is_ephemeral) =
                     (format!("{path}{number}"), parent.mode == Mode::Ephemeral);
                 fail_if(self.znodes.contains_key(&path), Error::NodeExists)?;

@@ -38,7 +38,7 @@ impl Process {
         let _deadline = Deadline::start();
         let (stdout, stderr) = (self.0.stdout.take(), self.0.stderr.take());
         let stderr = thread::spawn(|| stderr.map(|pipe| read_to_string(pipe).unwrap()));
-        let stdout = stdout.map(|pipe| read_to_string(pipe).unwrap()).unwrap_or_default();
+        let stdout = stdout.map_or_default(|pipe| read_to_string(pipe).unwrap());
         let stderr = stderr.join().unwrap().unwrap_or_default();
         Run { code: self.wait().code(), stdout: stdout.into(), stderr }
     }

@@ -30,6 +30,6 @@ impl Client {
 
     /// Takes the queued outputs.
     pub fn take_events(&mut self) -> Vec<CoreEvent> {
-        self.events.as_mut().map(std::mem::take).unwrap_or_default()
+        self.events.as_mut().map_or_default(std::mem::take)
     }
 }

@@ -1,8 +1,6 @@
 //! Opens the data directories and the backups written by releases from 0.1.1 (commit 9c3d1a1) on,
 //! and checks them against `tests/golden/COMMIT/contents.json`.
 
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::fs;
 
 use aws_lc_rs::digest::{SHA256, digest};

@@ -1,8 +1,6 @@
 //! Opens the records and the history on disk that releases from 0.1.5 (commit 09089c1c) on have
 //! written, and checks them against `tests/golden/COMMIT/logs/contents.json`.
 
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::collections::BTreeMap;
 
 use client::{Client, Consistency, ErrorCode, KeyRange, Scan};

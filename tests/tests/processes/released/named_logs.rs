@@ -1,8 +1,6 @@
 //! Opens the logs that releases from 0.1.6 (commit ae369e1f) on have written, and checks them
 //! against `tests/golden/COMMIT/named-logs/contents.json`.
 
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::collections::BTreeMap;
 
 use client::{Client, ErrorCode, KeyRange, Log, LogStart, ProducerOptions};

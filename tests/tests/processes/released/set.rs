@@ -1,8 +1,6 @@
 //! A set of golden files that has a plain cluster of three nodes with its backup and its archive,
 //! and one encrypted node.
 
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::fs;
 use std::os::unix::fs::symlink;
 

@@ -290,7 +290,7 @@ pub(super) fn cannot_read(name: &str, error: &io::Error) -> Failure {
 }
 
 pub(super) fn modified(metadata: &Metadata) -> Duration {
-    metadata.modified().map(since_epoch).unwrap_or_default()
+    metadata.modified().map_or_default(since_epoch)
 }
 
 fn since_epoch(time: SystemTime) -> Duration {
@@ -299,7 +299,7 @@ fn since_epoch(time: SystemTime) -> Duration {
 
 /// The device number is left out, because it can change with a reboot.
 fn id_of(metadata: &Metadata) -> u64 {
-    let created = metadata.created().map(since_epoch).unwrap_or_default();
+    let created = metadata.created().map_or_default(since_epoch);
     metadata.ino() ^ u64::try_from(created.as_nanos()).unwrap_or(0).rotate_left(32)
 }
 

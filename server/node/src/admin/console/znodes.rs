@@ -59,7 +59,7 @@ pub(super) async fn page(
 
 impl Reader<'_> {
     async fn data(&mut self, path: &[u8], node: &Node) -> Result<Bytes, Error> {
-        let value = |found: Option<RangeItem>| found.map(|it| it.item.value).unwrap_or_default();
+        let value = |found: Option<RangeItem>| found.map_or_default(|it| it.item.value);
         let stored = value(self.get(keys::data(path)).await?);
         if node.record.data != DataForm::Staged {
             return Ok(stored);

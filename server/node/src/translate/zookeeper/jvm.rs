@@ -158,7 +158,7 @@ pub(super) fn property(option: &str, origin: &str) -> Result<Option<Entry>, Tran
     let name = match name.strip_prefix("zookeeper.") {
         // With the prefix, the JVM's properties have no effect.
         Some(short) if is_unprefixed(short) => Some(name),
-        Some(short) => Some(short).filter(|_| !LOGGING.iter().any(|it| name.starts_with(it))),
+        Some(short) => (!LOGGING.iter().any(|it| name.starts_with(it))).then_some(short),
         None => Some(name).filter(|it| is_unprefixed(it)),
     };
     Ok(name.map(|name| Entry {

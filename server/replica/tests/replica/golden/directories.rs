@@ -59,7 +59,7 @@ fn check_contents(nodes: &mut Cluster, id: u64, contents: &Contents) {
     assert_eq!(nodes.read(id, State::revision), contents.revision);
     for (name, (token, waiters)) in &contents.locks {
         let lock = nodes.read(id, |state| state.lock(name.as_bytes()));
-        let found = lock.map(|lock| (Some(lock.token), lock.waiters)).unwrap_or_default();
+        let found = lock.map_or_default(|lock| (Some(lock.token), lock.waiters));
         assert_eq!(found, (*token, *waiters), "lock {name} on node {id}");
     }
 }

@@ -216,7 +216,7 @@ fn cursor_key(keys: &Keys, operation: &LogOperation<'_>, epoch: u64) -> LogKey {
     }
     let mut key = LogKey::from(operation.key);
     if let (_, Part::Cursor(_, [])) = operation.target() {
-        key.extend_from_slice(&position_digits(epoch));
+        key.extend_from_slice_copy(&position_digits(epoch));
     }
     key
 }
