@@ -46,7 +46,8 @@ func gatewayHeaders() []variation {
 		padding("trace-", 1, 20_000),
 		padding("trace-", 1, 60_000),
 		padding("grpc-metadata-trace-", 1, 20_000),
-		padding("trace-", 500, 10),
+		// Since Go 1.27, the HTTP server of etcd rejects more than 500 header values.
+		padding("trace-", 400, 10),
 		header("grpc-metadata-trace-bin", "YQ"),
 		header("grpc-metadata-trace", "\xff"),
 		header("grpc-metadata-hasleader", "true"),
