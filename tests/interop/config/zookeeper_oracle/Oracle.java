@@ -1,5 +1,3 @@
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
 import java.lang.reflect.Method;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
@@ -42,14 +40,13 @@ public final class Oracle extends QuorumPeerConfig {
 
   private Oracle() {}
 
-  public static void main(String[] arguments) throws Exception {
+  static void main() {
     Properties initial = System.getProperties();
-    BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
-    for (String line = input.readLine(); line != null; line = input.readLine()) {
+    for (String line; (line = IO.readln()) != null; ) {
       String[] words = line.split(" ");
       System.setProperties((Properties) initial.clone());
       for (int at = 1; at < words.length; at++) {
-        String[] property = URLDecoder.decode(words[at], "UTF-8").split("=", 2);
+        String[] property = URLDecoder.decode(words[at], StandardCharsets.UTF_8).split("=", 2);
         System.setProperty(property[0], property.length == 2 ? property[1] : "");
       }
       setStandaloneEnabled(true);
@@ -58,7 +55,7 @@ public final class Oracle extends QuorumPeerConfig {
       Configuration.setConfiguration(null);
       Oracle oracle = new Oracle();
       try {
-        oracle.parse(URLDecoder.decode(words[0], "UTF-8"));
+        oracle.parse(URLDecoder.decode(words[0], StandardCharsets.UTF_8));
         oracle.reportClientPorts();
         oracle.reportEnsemble();
         oracle.reportSasl();
@@ -66,7 +63,7 @@ public final class Oracle extends QuorumPeerConfig {
       } catch (Exception error) {
         oracle.put("error", error + ": " + error.getCause());
       }
-      System.out.println(oracle.fields);
+      IO.println(oracle.fields);
     }
   }
 

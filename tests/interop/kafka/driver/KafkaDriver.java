@@ -1,6 +1,3 @@
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
-import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -51,14 +48,13 @@ public final class KafkaDriver {
     admin = Admin.create(settings);
   }
 
-  public static void main(String[] arguments) throws Exception {
+  static void main(String[] arguments) throws Exception {
     var driver = new KafkaDriver(arguments[0]);
-    var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-    for (String line; (line = input.readLine()) != null; ) {
+    for (String line; (line = IO.readln()) != null; ) {
       try {
-        System.out.println("ok " + driver.execute(line.split(" ")));
+        IO.println("ok " + driver.execute(line.split(" ")));
       } catch (ExecutionException | RuntimeException error) {
-        System.out.println("error " + error.toString().replace('\n', ' '));
+        IO.println("error " + error.toString().replace('\n', ' '));
       }
     }
     System.exit(0);
@@ -110,26 +106,24 @@ public final class KafkaDriver {
   /** Produces records in the background. The default settings wait for all in-sync replicas. */
   private Void startProducer(String topic) {
     producer =
-        new Thread(
-            () -> {
-              var serializer = new LongSerializer();
-              try (var client = new KafkaProducer<>(settings, serializer, serializer)) {
-                for (long next = 0; isProducing; next++) {
-                  long value = next;
-                  client.send(
-                      new ProducerRecord<>(topic, value, value),
-                      (stored, error) -> {
-                        if (error == null) {
-                          acknowledged.put(
-                              value, new Position(stored.partition(), stored.offset()));
-                        }
-                      });
-                  Thread.sleep(RECORD_INTERVAL_MS);
-                }
-              } catch (InterruptedException error) {
-                throw new IllegalStateException(error);
-              }
-            });
+        new Thread(() -> {
+          var serializer = new LongSerializer();
+          try (var client = new KafkaProducer<>(settings, serializer, serializer)) {
+            for (long next = 0; isProducing; next++) {
+              long value = next;
+              client.send(
+                  new ProducerRecord<>(topic, value, value),
+                  (stored, error) -> {
+                    if (error == null) {
+                      acknowledged.put(value, new Position(stored.partition(), stored.offset()));
+                    }
+                  });
+              Thread.sleep(RECORD_INTERVAL_MS);
+            }
+          } catch (InterruptedException error) {
+            throw new IllegalStateException(error);
+          }
+        });
     producer.start();
     return null;
   }

@@ -46,14 +46,14 @@ public final class KafkaLoad {
     this.messageBytes = messageBytes;
   }
 
-  public static void main(String[] args) throws Exception {
+  static void main(String[] args) throws Exception {
     var load = new KafkaLoad(args[0], Integer.parseInt(args[1]));
     try (var admin = Admin.create(Map.of("bootstrap.servers", args[0]));
         var in = new Scanner(System.in, StandardCharsets.UTF_8)) {
       while (in.hasNext()) {
         String command = in.next();
         String topic = in.next();
-        System.out.println(
+        IO.println(
             switch (command) {
               case "create" -> create(admin, topic, in.nextBoolean());
               case "produce" -> load.produce(topic, in.nextInt(), in.nextInt());
@@ -100,7 +100,7 @@ public final class KafkaLoad {
   private String read(String topic, int messages) {
     try (var consumer = consumer(topic)) {
       long start = System.nanoTime();
-      receive(consumer, messages, number -> {});
+      receive(consumer, messages, _ -> {});
       return throughput(messages, start);
     }
   }

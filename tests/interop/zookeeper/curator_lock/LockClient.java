@@ -30,7 +30,7 @@ public final class LockClient {
     this.history = history;
   }
 
-  public static void main(String[] arguments) {
+  static void main(String[] arguments) {
     for (int index = 0; index < Integer.parseInt(arguments[4]); index++) {
       var client =
           new LockClient(arguments[0], Path.of(arguments[1]), Integer.parseInt(arguments[2]));
@@ -63,8 +63,7 @@ public final class LockClient {
         var lock = new SharedMutex(client);
         try {
           lock.acquire();
-        } catch (KeeperException.SessionExpiredException
-            | KeeperException.NoNodeException expired) {
+        } catch (KeeperException.SessionExpiredException | KeeperException.NoNodeException _) {
           isAlive = confirmSession(marker);
           continue;
         }
@@ -91,7 +90,7 @@ public final class LockClient {
             if (owner != session.getSessionId()) {
               return false;
             }
-          } catch (KeeperException.NoNodeException ended) {
+          } catch (KeeperException.NoNodeException _) {
             return false;
           }
           record("alive", marker, sent, "0");

@@ -109,7 +109,7 @@ public final class ServerProcess {
       socket.getOutputStream().write("srvr".getBytes(StandardCharsets.US_ASCII));
       byte[] status = socket.getInputStream().readAllBytes();
       return new String(status, StandardCharsets.US_ASCII).startsWith(prefix);
-    } catch (IOException notListening) {
+    } catch (IOException _) {
       return false;
     }
   }

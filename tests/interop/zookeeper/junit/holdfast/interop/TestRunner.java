@@ -38,7 +38,7 @@ public final class TestRunner implements TestExecutionListener {
     this.attempt = attempt;
   }
 
-  public static void main(String[] arguments) {
+  static void main(String[] arguments) {
     String className = arguments[0].substring(arguments[0].lastIndexOf('.') + 1);
     Set<String> excluded = Set.copyOf(List.of(arguments).subList(1, arguments.length));
     List<DiscoverySelector> pending = List.of(DiscoverySelectors.selectClass(arguments[0]));
