@@ -23,7 +23,7 @@ impl<S: ReplySink> Dispatcher<S> {
     pub fn account(&mut self, input_bytes: usize) {
         self.input_bytes = input_bytes;
         let is_idle = self.inflight.requests == 0 && self.confirmed.is_empty();
-        if is_idle && self.table_bytes() > KEPT_TABLE_BYTES_MAX {
+        if is_idle && !self.may_keep_tables() {
             self.shrink_tables();
         }
         // The tables of a connection that stays idle must not take the memory of requests.
@@ -97,6 +97,14 @@ impl<S: ReplySink> Dispatcher<S> {
         let inputs = self.inputs.capacity() * size_of::<Input>();
         let bytes = self.inflight.table_bytes() + self.confirmed.table_bytes() + answers + inputs;
         bytes.saturating_sub(IDLE_TABLE_BYTES)
+    }
+
+    /// Whether an idle connection may keep its tables, which take memory from the watches.
+    fn may_keep_tables(&self) -> bool {
+        let bytes = self.table_bytes();
+        bytes == 0
+            || bytes <= KEPT_TABLE_BYTES_MAX
+                && self.service.budget.is_free(Pool::Watches, bytes as u64)
     }
 
     /// Frees the tables. Requires: no request is queued.

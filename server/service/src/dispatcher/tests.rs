@@ -445,3 +445,18 @@ fn zookeeper_session_may_use_the_space_that_is_reserved_for_deletes() {
     let [Input::Propose(proposal)] = &inputs[..] else { panic!("{inputs:?}") };
     assert_eq!(proposal.room, replica::SpaceNeed::Frees);
 }
+
+/// Regression: the tables that a connection kept after a burst of requests filled the pool for
+/// watches, so the node refused its watches for as long as it stayed connected.
+#[test]
+fn idle_connection_keeps_its_tables_only_while_watches_have_room() {
+    for (watch_bytes_max, is_kept) in [(64 << 10, false), (1 << 20, true)] {
+        let budget = Budget::new(Budget::BYTES_MAX_DEFAULT).with_watch_bytes_max(watch_bytes_max);
+        let mut connection = connection_within(1, &Arc::new(budget));
+        let dispatcher = &mut connection.dispatcher;
+        dispatcher.inputs.reserve((100 << 10) / size_of::<Input>());
+        dispatcher.account(0);
+        assert!(dispatcher.check_watch_memory(100, ErrorCode::TooManyRequests).is_ok());
+        assert_eq!(dispatcher.inputs.capacity() > 0, is_kept);
+    }
+}

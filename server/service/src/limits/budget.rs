@@ -228,6 +228,12 @@ impl Budget {
         self.reads_max.store(reads_max, Ordering::Relaxed);
     }
 
+    /// Returns whether `bytes` more fit into the part of `pool` that any holder may use.
+    #[inline]
+    pub(crate) fn is_free(&self, pool: Pool, bytes: u64) -> bool {
+        self.pool_bytes(pool).saturating_add(bytes) <= self.common_bytes_max(pool)
+    }
+
     /// Returns the part of a pool that any holder may use. The rest is reserved for small ones.
     #[inline]
     fn common_bytes_max(&self, pool: Pool) -> u64 {

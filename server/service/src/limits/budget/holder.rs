@@ -251,9 +251,7 @@ impl Holder {
     #[inline]
     pub(super) fn has_room(&self, pool: Pool, bytes: usize) -> bool {
         let bytes = bytes as u64;
-        let is_free = self.budget.pool_bytes(pool).saturating_add(bytes)
-            <= self.budget.common_bytes_max(pool);
-        is_free && !self.is_guest() || self.has_reserved_room(pool, bytes)
+        self.budget.is_free(pool, bytes) && !self.is_guest() || self.has_reserved_room(pool, bytes)
     }
 
     /// Returns how many bytes the connection may take from `pool`, by the rules in the
