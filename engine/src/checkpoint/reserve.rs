@@ -227,6 +227,15 @@ impl Spare {
         true
     }
 
+    /// Gives up `slot_bytes` of the file's margin, if it has that much. After a refusal, it
+    /// skips a turn, so that the completion does not start the next attempt.
+    pub(crate) fn yield_margin(&mut self, slot_bytes: u64, disk: &mut dyn Disk) {
+        let has_margin = self.bytes() >= self.needed_bytes.saturating_add(slot_bytes);
+        if has_margin && self.failure.is_none() {
+            self.begin_shrink(slot_bytes, disk);
+        }
+    }
+
     /// Whether the file is missing or smaller than needed.
     pub(crate) fn is_too_small(&self) -> bool {
         match self.state {

@@ -284,6 +284,9 @@ impl<D: Disk> Engine<D> {
         self.spare.set_slots_starved(self.slots.has_failed());
         self.return_surplus(now_us);
         if !self.is_freeing_space() {
+            if self.slots.is_starved() {
+                self.spare.yield_margin(self.meta.slot_bytes, &mut self.disk);
+            }
             self.spare.advance(now_us, &mut self.disk);
         }
         let is_low = self.health().is_low_for_overwrites;
