@@ -44,6 +44,7 @@ use crate::log_store::log_id_of;
 use crate::pacer::Pacer;
 use crate::peer_message::PeerMessage;
 use crate::run_writer::RunWriter;
+use crate::space::has_space_for_history;
 use crate::values::Values;
 
 mod backoff;
@@ -416,9 +417,10 @@ impl SnapshotTransfer {
     /// Permits the discards of the peers whose data the cluster can do without.
     fn permit_discards(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         for (peer, link, call) in self.discard_requests.take_spared(cx) {
-            // If this node has no space for the peer's runs, waiting for a copy would never end.
+            // If this node has no space for the peer's history, waiting for a copy would never end.
             let has_window = self.history.is_saved() && cx.state.read().missing_history().is_none();
-            if has_window && !self.feed.may_fetch(cx)
+            if !has_space_for_history(cx.engine)
+                || has_window && !self.feed.may_fetch(cx)
                 || self.check_other_copy(cx, peer, Some(call)).is_ok()
             {
                 discard::permit(cx, peer, link);

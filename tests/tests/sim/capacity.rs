@@ -42,6 +42,19 @@ fn full_disk_gives_up_the_checkpoint_before_a_snapshot() {
     run_cycles(1_799_222_007, Resource::Disk);
 }
 
+/// Regression test: the margin of the checkpoint reserve took the space of the last log file, so a
+/// drained cluster accepted a sixth less than a new one.
+#[test]
+fn checkpoint_reserve_gives_its_margin_to_the_log() {
+    run_cycles(1_799_241_819, Resource::Disk);
+}
+
+/// Regression test: a full leader that lacked history never let a follower discard its data.
+#[test]
+fn follower_catches_up_with_a_full_leader_that_lacks_history() {
+    run_cycles(1_799_244_004, Resource::Disk);
+}
+
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that
 /// would have drained it.
 #[test]

@@ -2,9 +2,9 @@
 //! the leader for permission to discard that data.
 //!
 //! The leader permits this only once a quorum of other voters has answered after the request and
-//! has committed the leader's log. Another member must have the history, except for runs that the
-//! leader has no space for. The node then records its vote and its last entry, stops, and starts
-//! again with an empty log; see [`crate::recovery`].
+//! has committed the leader's log. Another member must have the history, unless the leader has no
+//! space for it. The node then records its vote and its last entry, stops, and starts again with an
+//! empty log; see [`crate::recovery`].
 //!
 //! The node may lack disk space or memory. The leader does not answer a request that it denies. A
 //! node that lacks only memory therefore installs the next offered snapshot beyond its limit,
