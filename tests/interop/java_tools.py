@@ -26,9 +26,9 @@ ZOOKEEPER = [
     "org.xerial.snappy:snappy-java:1.1.10.5",
     "commons-cli:commons-cli:1.5.0",
 ]
-LOGGER = "org.slf4j:slf4j-simple:2.0.13"
-FORMATTER = "com.google.googlejavaformat:google-java-format:1.24.0"
-LIST_JARS = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
+LOGGER = "org.slf4j:slf4j-simple:2.0.20"
+FORMATTER = "com.google.googlejavaformat:google-java-format:2.0.0"
+LIST_JARS = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
 # These options shorten the start of a JVM and save memory. No suite measures Java's speed.
 OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
 JAVA = ["java", *OPTIONS]
@@ -91,7 +91,7 @@ def build(program: str) -> str:
     jars = class_path([*ZOOKEEPER, LOGGER, *(line for line in lines if line and not line.startswith("#"))])
     sources = sorted((HERE / program).rglob("*.java"))
     # The `classfile` and `path` warnings concern the dependencies: annotations and manifest entries that refer to absent jars.
-    javac = ["javac", *(f"-J{option}" for option in OPTIONS), "-Xlint:all,-classfile,-path", "-Werror", "-proc:none", "-cp", jars]
+    javac = ["javac", *(f"-J{option}" for option in OPTIONS), "--release=25", "-Xlint:all,-classfile,-path", "-Werror", "-cp", jars]
     name = f"classes-{Path(program).name}-{digest(jars, *(source.read_text() for source in sources))}"
     return f"{cached(name, lambda classes: output(*javac, '-d', classes, *sources))}:{jars}"
 
