@@ -31,6 +31,8 @@ pub(crate) struct Follower {
     /// The tick of the leader's last message; `None` if there was none or the leader is presumed
     /// dead.
     heard: Option<u64>,
+    /// Whether the leader has asked for votes in a later term, and so has stepped down.
+    has_leader_resigned: bool,
     leader_lease: LeaderLease,
     /// The last index up to which the log is known to match the leader's.
     matched: LogIndex,
@@ -50,6 +52,7 @@ impl Follower {
         Follower {
             leader: None,
             heard: None,
+            has_leader_resigned: false,
             leader_lease: LeaderLease::Unknown,
             matched: core.commit_index(),
             acknowledged: None,
@@ -65,6 +68,17 @@ impl Follower {
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.leader
+    }
+
+    /// Returns true if `peer` is the leader, and is not known to have stepped down.
+    pub(crate) fn follows(&self, peer: NodeId) -> bool {
+        self.leader == Some(peer) && !self.has_leader_resigned
+    }
+
+    /// Handles a pre-vote for a later term. If `peer` is the leader, it has stepped down.
+    pub(crate) fn peer_campaigns(&mut self, core: &mut Core, peer: NodeId) {
+        self.has_leader_resigned |= self.leader == Some(peer);
+        self.suspect(core, peer);
     }
 
     /// Records that the leader of the current term is alive.

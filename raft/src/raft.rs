@@ -245,11 +245,10 @@ impl Raft {
     }
 
     fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: LogId) -> Option<Next> {
-        // A leader that asks for the next term has stepped down.
         if let Role::Follower(follower) = &mut self.role
             && term > self.core.term()
         {
-            follower.suspect(&mut self.core, from);
+            follower.peer_campaigns(&mut self.core, from);
         }
         let hears_a_leader = self.hears_a_leader();
         let core = &mut self.core;
@@ -286,7 +285,7 @@ impl Raft {
         core.end_silence(from);
         match &mut self.role {
             Role::Leader(leader) => leader.partial_message_received(core, from),
-            Role::Follower(follower) if follower.leader() == Some(from) => {
+            Role::Follower(follower) if follower.follows(from) => {
                 core.wait_for_leader();
                 core.expect_message(from);
                 // Reply with round 0 and send time 0, so that the reply confirms no read and

@@ -738,6 +738,30 @@ fn d8_partial_message_from_a_dead_leader_does_not_block_an_election() {
     assert_eq!(world.leader(), Some(3));
 }
 
+/// Regression: a restarted leader sent other data to the only node that could win an election. That
+/// node took the data for its leader's, and never campaigned.
+#[test]
+fn d8_partial_message_from_a_leader_that_campaigns_does_not_block_an_election() {
+    let mut world = with_leader();
+    world.crash(3, 0, 0);
+    world.propose(1).unwrap();
+    world.ready(1);
+    while let Some(at) = world.wire.iter().position(|in_flight| in_flight.envelope.to.0 == 2) {
+        world.deliver_at(at);
+    }
+    world.crash(1, 0, 0);
+    world.start(1);
+    world.connect(1, 2);
+    assert!(world.raft(2).last_index() > world.raft(1).last_index());
+    for _ in 0..10 * world.node(1).config.election_ticks {
+        world.deliver_part(1, 2);
+        world.tick(1);
+        world.tick(2);
+        world.settle_among(&[1, 2]);
+    }
+    assert_eq!(world.leader(), Some(2));
+}
+
 #[test]
 fn d8_partial_message_confirms_neither_reads_nor_leases() {
     let mut world = with_leader_and(|config| config.lease = Some(config.lease_max()));

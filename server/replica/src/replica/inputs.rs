@@ -205,6 +205,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.propose_entry();
         }
     }
+    /// On a slow link, heartbeats wait behind bulk data, so it postpones an election. An empty reply
+    /// delays nothing, and a former leader may send such replies forever.
+    fn bulk_data_arrived(&mut self, from: NodeId, link: Link, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            self.raft.partial_message_received(from, link);
+        }
+    }
 
     #[expect(clippy::too_many_lines, reason = "one arm per message")]
     fn handle_peer(&mut self, from: NodeId, link: Link, message: PeerMessage) {
@@ -234,8 +241,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.snapshots.handle_request(&mut context!(self), from, link, send, request);
             }
             PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
-                // On a slow link, heartbeats wait behind the chunks.
-                self.raft.partial_message_received(from, link);
+                self.bulk_data_arrived(from, link, &bytes);
                 let chunk = ReceivedChunk { offset, total, bytes };
                 self.snapshots.handle_chunk(&mut context!(self), from, send, chunk);
                 self.snapshots.check_memory(&mut context!(self), &self.memory);
@@ -244,14 +250,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.snapshots.handle_history_pull(requester(id), before, received, self.now);
             }
             PeerMessage::HistoryPage { id, is_complete, bytes } => {
-                self.raft.partial_message_received(from, link);
+                self.bulk_data_arrived(from, link, &bytes);
                 self.snapshots.handle_history_page(from, id, is_complete, bytes, self.now);
             }
             PeerMessage::FeedPull { id, after, until } => {
                 self.snapshots.handle_feed_pull(requester(id), after..until);
             }
             PeerMessage::FeedRun { id, held_from, bytes } => {
-                self.raft.partial_message_received(from, link);
+                self.bulk_data_arrived(from, link, &bytes);
                 let (cx, writer) = (&mut context!(self), &mut self.run_writer);
                 self.snapshots.handle_feed_run(cx, writer, id, held_from, bytes);
             }
