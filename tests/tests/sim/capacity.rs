@@ -55,6 +55,13 @@ fn follower_catches_up_with_a_full_leader_that_lacks_history() {
     run_cycles(1_799_244_004, Resource::Disk);
 }
 
+/// Regression test: the leader waited for changes from a follower that could not catch up, and so
+/// never let it discard its data.
+#[test]
+fn leader_compacts_changes_that_a_follower_beyond_the_log_lacks() {
+    run_cycles(1_799_400_006, Resource::Disk);
+}
+
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that
 /// would have drained it.
 #[test]

@@ -18,6 +18,7 @@ use protocol::ChangePosition;
 use raft::{Lane, Link, Micros, NodeId, Raft};
 use state::{Command, EncodedRun, FEED_LEVEL, HistoryPart, Run, revision_after};
 
+use super::history_copies::is_beyond_the_log;
 use super::history_saver::HistorySaver;
 use crate::checkpointer::Checkpointer;
 use crate::context::Context;
@@ -156,7 +157,10 @@ impl FeedReceiver {
         let Some(pull) = self.pull.take_if(|_| id == self.last_id) else { return };
         let Pull { peer, gap, .. } = pull;
         if pull.is_first_gap {
-            self.lacking.insert(peer, gap.start..held_from);
+            // Otherwise the peer may still apply these changes, or write their runs.
+            let has_nothing =
+                bytes.is_empty() && held_from == gap.start && is_beyond_the_log(cx.raft, peer);
+            self.lacking.insert(peer, gap.start..if has_nothing { gap.end } else { held_from });
         }
         if pull.is_probe {
             let wait_us = if held_from > gap.start { PEER_RETRY_US } else { SPACE_RETRY_US };

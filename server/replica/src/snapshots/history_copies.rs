@@ -124,12 +124,8 @@ impl HistoryCopies {
     /// Records that a member has supplied none of the revisions that this node lacks.
     pub(super) fn fetch_ended(&mut self, raft: &Raft, fetch: EmptyFetch, now: Micros) {
         let Some(copy) = self.members.get_mut(&fetch.peer) else { return };
-        // A member that cannot catch up from the log will never supply more than it does now.
-        let needs_snapshot = |peer: PeerStatus| {
-            peer.id == fetch.peer && peer.active && peer.last_index < raft.log_start().index
-        };
         let is_lacking =
-            fetch.is_peer_lacking && copy.awaits(fetch.id) || raft.peers().any(needs_snapshot);
+            fetch.is_peer_lacking && copy.awaits(fetch.id) || is_beyond_the_log(raft, fetch.peer);
         let earlier = copy.lack.filter(|lack| lack.before == fetch.before);
         let first_at = earlier.map_or(now, |lack| lack.first_at);
         copy.lack = is_lacking.then_some(Lack { before: fetch.before, first_at, last_at: now });
@@ -274,4 +270,10 @@ impl MemberCopy {
     fn awaits(&self, id: u64) -> bool {
         matches!(self.stage, Stage::Asking { id_min, .. } if id >= id_min)
     }
+}
+
+/// On the leader, whether `peer` cannot catch up from the log. It will never supply more history than
+/// it does now.
+pub(super) fn is_beyond_the_log(raft: &Raft, peer: NodeId) -> bool {
+    raft.peers().any(|it| it.id == peer && it.active && it.last_index < raft.log_start().index)
 }
