@@ -8,7 +8,11 @@ OPTIONS = ["--tool=callgrind", "--collect-systime=yes", "--compress-strings=no"]
 # The file name of the compiled preload.c, whose instructions do not count.
 PRELOAD = "lockstep.so"
 # The functions through which Rust calls mimalloc.
-ALLOCATORS = ("mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned")
+ALLOCATORS = (
+    *("mi_wmalloc_small", "mi_malloc", "mi_malloc_aligned"),
+    *("mi_wzalloc_small", "mi_zalloc", "mi_zalloc_aligned"),
+    *("mi_realloc", "mi_realloc_aligned"),
+)
 
 
 def is_complete(profile: str) -> bool:
