@@ -12,8 +12,8 @@ pub fn server_binary() -> PathBuf {
         return path.into();
     }
     let this = env::current_exe().expect("the running executable has a path");
-    // Test executables are in `deps`, one level below the binaries.
-    let mut candidates = this.ancestors().skip(1).take(2).map(|dir| dir.join("holdfast"));
+    // Test executables are in `build/PACKAGE/HASH/out`, four levels below the binaries.
+    let mut candidates = this.ancestors().skip(1).take(5).map(|dir| dir.join("holdfast"));
     let found = candidates.find(|path| path.is_file());
     found.expect("`holdfast` is not built; run `cargo build` first, or test the whole workspace")
 }
