@@ -19,9 +19,6 @@ use crate::types::{Location, ValueRequest};
 
 /// Memory overhead per cache entry, for the hash table and the allocator.
 const OVERHEAD_BYTES: usize = 128;
-/// The assumed average size of a value, in bytes. The eviction policy uses it to decide how many
-/// evicted values to remember.
-const VALUE_BYTES_EXPECTED: usize = 512;
 /// Target size of a cache shard. Each shard has its own lock and hash table. A table is resized
 /// under its lock, so a larger cache has more shards to keep resizes short. The shard count is
 /// machine-independent and the hash is unseeded, so that simulations are reproducible.
@@ -106,10 +103,9 @@ impl ValueCache {
         let count = (bytes_max / SHARD_BYTES).clamp(SHARDS_MIN, SHARDS_MAX).next_power_of_two();
         let shard = |_| {
             let options = OptionsBuilder::new()
-                .estimated_items_capacity(bytes_max / count / VALUE_BYTES_EXPECTED)
                 .weight_capacity((bytes_max / count) as u64)
                 .build()
-                .expect("both capacities are given");
+                .expect("the capacity is given");
             let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
             RwLock::new(Cache::with_options(options, ByteWeighter, hasher, lifecycle))
         };
@@ -127,8 +123,7 @@ impl ValueCache {
         let target = bytes_max.min(BASE_BYTES + 2 * live_bytes).max(SHRUNK_BYTES_MIN);
         let step = self.held_bytes().saturating_sub(EVICTED_BYTES_MAX);
         let capacity = target.max(step).min(self.bytes_max) / self.shards.len() as u64;
-        // Ignore small changes. Each change rounds down the number of evicted values that the
-        // eviction policy remembers.
+        // Ignore small changes, because each one locks every shard.
         if capacity.abs_diff(self.shards[0].read().capacity()) > capacity / 32 || step > target {
             self.shards.iter().for_each(|shard| shard.write().set_capacity(capacity));
         }
@@ -195,9 +190,10 @@ impl ValueCache {
     }
 
     fn shard(&self, location: Location) -> &RwLock<Shard> {
-        // Use the hash's middle bits, because the shard's table uses the high and the low bits.
-        let hash = BuildHasherDefault::<LocationHasher>::default().hash_one(location) >> 32;
-        let hash = usize::try_from(hash).expect("fits in 32 bits");
+        // A shard uses the highest and the lowest bits. For aligned locations, the lowest ones equal
+        // those from bit 32 on.
+        let hash = BuildHasherDefault::<LocationHasher>::default().hash_one(location) >> 48;
+        let hash = usize::try_from(hash).expect("fits in 16 bits");
         &self.shards[hash & (self.shards.len() - 1)]
     }
 }
