@@ -327,8 +327,21 @@ fn slots_do_not_take_the_unused_part_of_the_spare_file() {
     // The next attempt to create a slot falls due while the checkpoint is being verified.
     let slots = world.engine().status().slots;
     world.disk.stall(2_000_000);
-    world.turn_until("spare", |world| world.engine().status().spare_bytes > 5 << 20);
+    world.turn_until("spare", |world| world.engine().status().spare_bytes > 4 << 20);
     assert_eq!(world.engine().status().slots, slots);
+}
+
+/// Regression test: the margin of the spare file took the space of the last slot, so the disk
+/// counted as full.
+#[test]
+fn spare_file_gives_only_its_margin_to_the_slots() {
+    let mut world = full_with_large_spare(92);
+    let before = world.engine().status();
+    fill(&mut world);
+    world.disk.stall(2_000_000);
+    world.turn_until("a new slot", |world| world.engine().status().slots > before.slots);
+    let bytes = world.engine().status().spare_bytes;
+    assert!((before.spare_bytes / 5 * 4..before.spare_bytes).contains(&bytes), "{bytes}");
 }
 
 #[test]
