@@ -15,6 +15,8 @@ from limits.resources import MIB, Limit, LimitedCluster, memory_cgroup
 
 PEAK_RATIO_MAX = 0.95
 CAPACITY_RATIO_MIN = 0.85
+# Regression: the memory that a burst had freed stayed resident, and left a small node room for few keys.
+KEYS_PER_MIB_MIN = 600
 # The first batch of a second fill, so that its keys are new.
 SECOND_FILL = 1 << 24
 CATCH_UP_S = 180
@@ -57,6 +59,7 @@ def survive_loads(program: str, limit: Limit, keys: Keys) -> Iterator[Figure]:
         cluster.stop(absent)
         stored = asyncio.run(keys.fill(cluster, leader))
         yield peak(cluster, f"{stored} {keys.name}")
+        yield Figure("keys per MiB of the limit, after those loads", stored * MIB / limit.cgroup_bytes, minimum=KEYS_PER_MIB_MIN)
         cluster.start(absent)
         asyncio.run(all_at_once(cluster, [leader, follower], list(loads.values()), keys))
         await_keys(cluster, stored)

@@ -2,12 +2,13 @@
 //! reports to the replica, which limits the state and the caches.
 //!
 //! Near the limit, it also returns the allocator's free memory to the operating system. mimalloc
-//! keeps freed pages for a second, and does not reuse all of them for blocks of another size. A
-//! shorter delay would double the page faults of every node.
+//! keeps freed pages for seconds, and does not reuse all of them for blocks of another size. Only a
+//! small node does without that delay, because that doubles the page faults.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use mimalloc::sys::mi_option_purge_delay;
 use parking_lot::RwLock;
 use replica::{MemoryLimits, MemorySample};
 use service::budget::{Budget, Pool};
@@ -24,6 +25,9 @@ const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The interval at which the machine and the cgroups are read.
 const SYSTEM_INTERVAL: Duration = Duration::from_millis(200);
+/// Below this limit, the allocator returns freed pages at once. Otherwise a few small blocks keep
+/// the pages of a burst of large requests resident, and those take most of the memory for keys.
+const DELAYED_PURGE_LIMIT_BYTES_MIN: u64 = 1 << 30;
 
 /// Never returns. `limits` are those with which the node has started.
 pub(crate) async fn run(
@@ -33,7 +37,7 @@ pub(crate) async fn run(
     phase: Arc<RwLock<Phase>>,
 ) {
     let (mut system, mut pools) = (SystemMemory::read(), Pools::new(budget));
-    let mut alarm = Alarm::default();
+    let (mut alarm, purge_delay) = (Alarm::default(), mimalloc::option_get(mi_option_purge_delay));
     tracing::info!(limit_bytes = limits.limit_bytes, "memory limit in effect");
     loop {
         let next_reading = Instant::now() + SYSTEM_INTERVAL;
@@ -41,6 +45,8 @@ pub(crate) async fn run(
         if earlier.limit_bytes != limits.limit_bytes {
             tracing::info!(limit_bytes = limits.limit_bytes, "the memory limit has changed");
         }
+        let is_small = limits.limit_bytes < DELAYED_PURGE_LIMIT_BYTES_MIN;
+        mimalloc::option_set(mi_option_purge_delay, if is_small { 0 } else { purge_delay });
         let affordable_bytes = resident_bytes().saturating_add_signed(system.spare_bytes);
         while Instant::now() < next_reading {
             let mut resident = resident_bytes();
