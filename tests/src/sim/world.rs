@@ -638,7 +638,7 @@ impl World {
 
     fn check_phase(&mut self) -> Result<(), String> {
         self.allow_for_history();
-        let is_late = self.ctx.now_us() >= self.phase_ends_us;
+        let is_late = self.ctx.now_us() >= self.phase_ends_us + self.election_allowance_us();
         let may_fail = self.ctx.fault_budget.guarantee() == Guarantee::NoWrongAnswer;
         if self.is_phase_done() || (is_late && may_fail) {
             self.next_phase();
@@ -675,6 +675,16 @@ impl World {
             self.history_wait_us += POLL_US;
             self.phase_ends_us += POLL_US;
         }
+    }
+
+    /// How long a node with a slow disk awaits an election before it is leaderless and fails its
+    /// requests, as the manual states.
+    fn election_allowance_us(&self) -> u64 {
+        const FLUSH_US_MAX: u64 = 4_000_000;
+        let rafts = self.nodes.iter().filter_map(|node| Some(node.replica()?.raft()));
+        let waiting = rafts.filter(|raft| raft.leader().is_none() && raft.has_links_to_quorum());
+        let flush_us = waiting.map(|raft| raft.disk_latency().0).max().unwrap_or(0);
+        flush_us.min(FLUSH_US_MAX) * replica::ELECTION_FLUSHES
     }
 
     /// Rebuilds the nodes whose disks may still be corrupt, using their peers' data. Runs once per
