@@ -18,7 +18,7 @@ const SOURCES: [&str; 10] = [
     "src",
     "../Cargo.lock",
     "../Cargo.toml",
-    "../client/src",
+    "../clients/rust/src",
     "../engine/src",
     "../protocol/src",
     "../raft/src",

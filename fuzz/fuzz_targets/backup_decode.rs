@@ -1,6 +1,6 @@
 //! Fuzzes the backup decoder with arbitrary bytes.
 //!
-//! `server/backup/src/format/tests.rs` replays the committed corpus.
+//! `server/tools/backup/src/format/tests.rs` replays the committed corpus.
 
 #![no_main]
 

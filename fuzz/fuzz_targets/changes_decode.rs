@@ -1,6 +1,6 @@
 //! Fuzzes the change file decoder with arbitrary bytes.
 //!
-//! `server/backup/src/format/changes/tests.rs` replays the committed corpus.
+//! `server/tools/backup/src/format/changes/tests.rs` replays the committed corpus.
 
 #![no_main]
 

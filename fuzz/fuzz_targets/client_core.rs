@@ -1,7 +1,7 @@
 //! Fuzzes the client's core with arbitrary server responses. Every call must get exactly one
 //! outcome.
 //!
-//! `client/tests/client/main.rs` replays the committed corpus.
+//! `clients/rust/tests/client/main.rs` replays the committed corpus.
 
 #![no_main]
 

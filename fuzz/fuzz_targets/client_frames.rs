@@ -2,7 +2,7 @@
 //! points. Each request must get one complete response, and a disconnected client must leave no
 //! state behind.
 //!
-//! `server/service/src/native/fuzzing.rs` replays the committed corpus.
+//! `server/core/service/src/native/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,6 +1,6 @@
 //! Fuzzes the decryption of backups and the key file parser with arbitrary bytes.
 //!
-//! `server/objects/src/envelope/tests.rs` replays the committed corpus.
+//! `server/tools/objects/src/envelope/tests.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,6 +1,6 @@
 //! Fuzzes the reader of etcd's snapshot files with arbitrary bytes.
 //!
-//! `server/etcd-snapshot/src/tests.rs` replays the committed corpus.
+//! `server/api/etcd-snapshot/src/tests.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,7 +1,7 @@
 //! Fuzzes the HTTP/2 state machine with arbitrary frames. No input may cause a panic, unbounded
 //! memory or invalid output, and nothing may depend on how reads are split.
 //!
-//! `server/http2/tests/http2/corpus.rs` replays the committed corpus.
+//! `server/api/http2/tests/http2/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

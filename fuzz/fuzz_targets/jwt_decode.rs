@@ -1,6 +1,6 @@
 //! Fuzzes the parsers of JWT key files and tokens with arbitrary bytes.
 //!
-//! `server/service/src/jwt/tests.rs` replays the committed corpus.
+//! `server/core/service/src/jwt/tests.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -2,7 +2,7 @@
 //! bytes, and a connected node must survive any peer message. Each handshake is tried at every
 //! stage of cluster bootstrap.
 //!
-//! `server/replica/src/fuzzing.rs` replays the committed corpus.
+//! `server/core/replica/src/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

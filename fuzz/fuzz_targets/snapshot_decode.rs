@@ -2,7 +2,7 @@
 //! any size. The result must be an error, or a state with a correct hash that re-encodes to the
 //! same bytes.
 //!
-//! `server/state/tests/state_machine/corpus.rs` replays the committed corpus.
+//! `server/core/state/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

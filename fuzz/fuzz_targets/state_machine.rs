@@ -2,7 +2,7 @@
 //! The operations are applied to a node, a replica and a naive model, whose outcomes, hashes and
 //! snapshots must agree.
 //!
-//! `server/state/tests/state_machine/corpus.rs` replays the committed corpus.
+//! `server/core/state/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,7 +1,7 @@
 //! Fuzzes the ZooKeeper port, with arbitrary handshakes and requests. No input may cause a panic,
 //! replies must keep the order of the requests, and a closed connection must hold no memory.
 //!
-//! `server/zookeeper/src/fuzzing.rs` replays the committed corpus.
+//! `server/api/zookeeper/src/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

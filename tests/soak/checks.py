@@ -88,10 +88,10 @@ SCHEDULING = (".ci/run", "scripts/soak", *(f"tests/soak/{name}.py" for name in (
 UNREAD = (*DOCUMENTS, *SCHEDULING)
 COSTS = ("bench/*.txt", "scripts/costs", "tests/counts/*")
 UNREAD_BY_RELEASE = (*UNREAD, *COSTS, "scripts/check-*", "scripts/figures", "spec/*", "tests/figures/*")
-CRATE_TESTS = (*(f"{crate}/tests/*.rs" for crate in ("bench", "client", "engine", "protocol", "raft", "server*", "tls")), "*/tests.rs")
+CRATE_TESTS = (*(f"{crate}/tests/*.rs" for crate in ("bench", "clients/rust", "engine", "protocol", "raft", "server*", "tls")), "*/tests.rs")
 UNREAD_BY_CLUSTERS = (*UNREAD_BY_RELEASE, *CRATE_TESTS, "tests/src/*", "tests/tests/*")
 UNREAD_BY_RUST_TESTS = (*UNREAD_BY_RELEASE, "clients/go/*", "scripts/upgrade", "tests/harness/*", "tests/interop/*", "tests/system/*")
-UNREAD_BY_MUTANTS = (*UNREAD_BY_RUST_TESTS, *CRATE_TESTS, "clients/*", "deploy/*")
+UNREAD_BY_MUTANTS = (*UNREAD_BY_RUST_TESTS, *CRATE_TESTS, "clients/conformance/*", "clients/python/*", "deploy/*")
 UNREAD_BY_SEARCHES = (*UNREAD_BY_MUTANTS, "tests/tests/*")
 
 

@@ -59,7 +59,7 @@ class Checks(unittest.TestCase):
 
     def test_release_checks_read_their_scripts_and_the_sources_but_no_document(self) -> None:
         for check in release():
-            sources = ["Cargo.lock", ".cargo/config.toml", "server/state/src/lib.rs", "docs/unknown"]
+            sources = ["Cargo.lock", ".cargo/config.toml", "server/core/state/src/lib.rs", "docs/unknown"]
             if not check.command.startswith(("scripts/interop", "scripts/upgrade")):
                 sources.append("tests/src/sim.rs")
             sources += re.findall(r"scripts/\S+", check.command)

@@ -86,7 +86,7 @@ fn assert_no_violations(violations: &[String]) {
 #[test]
 fn packages_and_their_modules_are_discovered() {
     let packages = packages();
-    let replica = packages.iter().find(|package| package.dir == Path::new("server/replica"));
+    let replica = packages.iter().find(|package| package.dir == Path::new("server/core/replica"));
     let replica = replica.unwrap();
     assert!(replica.dependencies.contains(&"raft".into()));
     assert!(replica.crates()[0].modules.len() > 10);

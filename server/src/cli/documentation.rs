@@ -165,8 +165,13 @@ fn sources() -> String {
         }
     }
     let mut text = String::new();
-    let dirs =
-        ["engine/src", "protocol/src", "client/src", "tls/src", "clients/python/holdfast_client"];
+    let dirs = [
+        "engine/src",
+        "protocol/src",
+        "clients/rust/src",
+        "tls/src",
+        "clients/python/holdfast_client",
+    ];
     for dir in dirs.map(PathBuf::from).into_iter().chain(server_source_dirs()) {
         read(&root().join(dir), &mut text);
     }

@@ -4,14 +4,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Returns `server/src` and every `server/*/src`, relative to the repository's root.
+/// Returns the `src` directory of every crate in `server/`, relative to the repository's root.
 pub(super) fn server_source_dirs() -> Vec<PathBuf> {
-    let mut dirs = vec![PathBuf::from("server/src")];
-    for entry in fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap().map(Result::unwrap) {
-        if entry.path().join("Cargo.toml").exists() {
-            dirs.push(Path::new("server").join(entry.file_name()).join("src"));
+    let mut dirs = vec![PathBuf::from("server/src"), PathBuf::from("server/node/src")];
+    for layer in ["api", "core", "tools"] {
+        let crates = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(layer)).unwrap();
+        for name in crates.map(|entry| entry.unwrap().file_name()) {
+            dirs.push(Path::new("server").join(layer).join(name).join("src"));
         }
     }
-    assert!(dirs.len() >= 8, "only {dirs:?} were found");
+    assert!(dirs.len() >= 18, "only {dirs:?} were found");
     dirs
 }

@@ -8,9 +8,9 @@ use super::{Package, assert_no_violations, packages};
 /// The allowed dependencies of each package, keyed by the package's directory. A row names only
 /// packages of earlier rows, which rules out cycles.
 ///
-/// `server/ctl`, `server/backup` and `server/migrate` are clients. The node's crates must not use
+/// `server/tools/ctl`, `server/tools/backup` and `server/tools/migrate` are clients. The node's crates must not use
 /// them; only the `server` binary depends on both client and node crates. A front end for another
-/// client protocol may depend only on `server/service`, `protocol`, `tls` and the crates that define
+/// client protocol may depend only on `server/core/service`, `protocol`, `tls` and the crates that define
 /// its own data.
 #[rustfmt::skip]
 const ALLOWED: &[(&str, &[&str])] = &[
@@ -19,51 +19,51 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("raft", &[]),
     ("protocol", &[]),
     ("tls", &[]),
-    ("client", &["protocol", "tls"]),
+    ("clients/rust", &["protocol", "tls"]),
     ("compat/protocol", &["protocol"]),
-    ("compat/client", &["client"]),
+    ("compat/client", &["clients/rust"]),
 
-    ("server/etcd-api", &[]),
-    ("server/http2", &[]),
-    ("server/support", &["engine", "raft", "protocol", "tls"]),
-    ("server/mutant", &[]),
-    ("server/objects", &["server/support"]),
-    ("server/znode", &["protocol"]),
-    ("server/state", &["engine", "protocol", "server/mutant", "server/znode"]),
-    ("server/etcd-auth", &["protocol", "server/support", "server/state"]),
-    ("server/etcd-snapshot", &["protocol", "server/etcd-api", "server/state", "server/etcd-auth"]),
-    ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),
-    ("server/service", &[
-        "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
-        "server/etcd-auth", "server/znode",
+    ("server/api/etcd-api", &[]),
+    ("server/api/http2", &[]),
+    ("server/core/support", &["engine", "raft", "protocol", "tls"]),
+    ("server/core/mutant", &[]),
+    ("server/tools/objects", &["server/core/support"]),
+    ("server/core/znode", &["protocol"]),
+    ("server/core/state", &["engine", "protocol", "server/core/mutant", "server/core/znode"]),
+    ("server/core/etcd-auth", &["protocol", "server/core/support", "server/core/state"]),
+    ("server/api/etcd-snapshot", &["protocol", "server/api/etcd-api", "server/core/state", "server/core/etcd-auth"]),
+    ("server/core/replica", &["engine", "raft", "protocol", "server/core/support", "server/core/state"]),
+    ("server/core/service", &[
+        "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state", "server/core/replica",
+        "server/core/etcd-auth", "server/core/znode",
     ]),
-    ("server/etcd", &[
-        "protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/http2",
-        "server/service", "server/support", "server/mutant",
+    ("server/api/etcd", &[
+        "protocol", "tls", "server/api/etcd-api", "server/api/etcd-snapshot", "server/api/http2",
+        "server/core/service", "server/core/support", "server/core/mutant",
     ]),
-    ("server/zookeeper", &["protocol", "tls", "server/znode", "server/service"]),
+    ("server/api/zookeeper", &["protocol", "tls", "server/core/znode", "server/core/service"]),
     ("server/node", &[
-        "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
-        "server/service", "server/etcd", "server/zookeeper", "server/znode",
+        "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state", "server/core/replica",
+        "server/core/service", "server/api/etcd", "server/api/zookeeper", "server/core/znode",
     ]),
 
-    ("server/ctl", &[
-        "engine", "raft", "protocol", "tls", "client", "server/support", "server/state",
-        "server/znode",
+    ("server/tools/ctl", &[
+        "engine", "raft", "protocol", "tls", "clients/rust", "server/core/support", "server/core/state",
+        "server/core/znode",
     ]),
-    ("server/backup", &[
-        "server/objects", "protocol", "client", "server/support", "server/state", "server/etcd-auth", "server/ctl",
-        "server/znode",
+    ("server/tools/backup", &[
+        "server/tools/objects", "protocol", "clients/rust", "server/core/support", "server/core/state", "server/core/etcd-auth", "server/tools/ctl",
+        "server/core/znode",
     ]),
-    ("server/migrate", &[
-        "protocol", "tls", "client", "server/etcd-api", "server/support", "server/state",
-        "server/etcd-auth", "server/etcd-snapshot", "server/ctl", "server/backup", "server/znode",
+    ("server/tools/migrate", &[
+        "protocol", "tls", "clients/rust", "server/api/etcd-api", "server/core/support", "server/core/state",
+        "server/core/etcd-auth", "server/api/etcd-snapshot", "server/tools/ctl", "server/tools/backup", "server/core/znode",
     ]),
 
     ("server", &[
-        "engine", "raft", "protocol", "tls", "client", "server/support", "server/state",
-        "server/replica", "server/service", "server/node", "server/ctl", "server/backup",
-        "server/migrate", "server/znode",
+        "engine", "raft", "protocol", "tls", "clients/rust", "server/core/support", "server/core/state",
+        "server/core/replica", "server/core/service", "server/node", "server/tools/ctl", "server/tools/backup",
+        "server/tools/migrate", "server/core/znode",
     ]),
 
     ("tests/checker", &["protocol"]),
@@ -71,8 +71,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tests/kit", &[]),
     // The load generator knows only the client protocols, and starts the server as a program.
     ("bench", &[
-        "protocol", "tls", "client", "server/etcd-api", "server/znode", "tests/checker", "tests/kit",
-        "bench/report", "server/http2",
+        "protocol", "tls", "clients/rust", "server/api/etcd-api", "server/core/znode", "tests/checker", "tests/kit",
+        "bench/report", "server/api/http2",
     ]),
 ];
 
@@ -115,8 +115,11 @@ fn forbidden_dependency_and_unlisted_package_are_reported() {
         let dependencies = vec![dependency.into()];
         violations(&Package { dir: dir.into(), dependencies, roots: Vec::new() })
     };
-    assert!(check("server/node", "server/service").is_empty());
-    assert_eq!(check("server/node", "server/ctl"), ["server/node must not depend on server/ctl"]);
+    assert!(check("server/node", "server/core/service").is_empty());
+    assert_eq!(
+        check("server/node", "server/tools/ctl"),
+        ["server/node must not depend on server/tools/ctl"]
+    );
     assert_eq!(
         check("server/new", "protocol"),
         ["server/new has no row in the table of allowed dependencies"]

@@ -19,11 +19,11 @@ macro_rules! example {
     };
 }
 
-example!(barrier, "../../../client/examples/barrier.rs");
-example!(counter, "../../../client/examples/counter.rs");
-example!(partitions, "../../../client/examples/partitions.rs");
-example!(read_write_lock, "../../../client/examples/read_write_lock.rs");
-example!(zookeeper_lock, "../../../client/examples/zookeeper_lock.rs");
+example!(barrier, "../../../clients/rust/examples/barrier.rs");
+example!(counter, "../../../clients/rust/examples/counter.rs");
+example!(partitions, "../../../clients/rust/examples/partitions.rs");
+example!(read_write_lock, "../../../clients/rust/examples/read_write_lock.rs");
+example!(zookeeper_lock, "../../../clients/rust/examples/zookeeper_lock.rs");
 
 pub(super) async fn session(client: &Client) -> Session {
     client.session(WAIT_TIMEOUT, "recipe").await.expect("the cluster is available")

@@ -42,26 +42,26 @@ const ALL: &[Regression] = &[
         seed: 50,
         profile: "churn",
         story: "the only initial member was replaced; its successor had an empty log, considered \
-                itself the only voter and became leader; tested in server/replica/src/bootstrap.rs",
+                itself the only voter and became leader; tested in server/core/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 24,
         profile: "churn",
         story: "a new node knew its leader's id from the initial membership, mistook the leader \
                 for the replaced node and closed the link, so it never got the log; tested in \
-                server/replica/src/peers.rs",
+                server/core/replica/src/peers.rs",
     },
     Regression {
         seed: 139,
         profile: "churn",
         story: "a node was down during its removal and a leader change; its links predated both, \
-                so it never learned of its removal; tested in server/replica/src/peers.rs",
+                so it never learned of its removal; tested in server/core/replica/src/peers.rs",
     },
     Regression {
         seed: 21,
         profile: "churn",
         story: "a learner that had been added was still listed as waiting, so the operator \
-                mistook it for another node and replaced it; tested in server/replica/src/bootstrap.rs",
+                mistook it for another node and replaced it; tested in server/core/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 83,
@@ -81,14 +81,14 @@ const ALL: &[Regression] = &[
         profile: "churn",
         story: "all nodes were killed before a new member learned that it had been added; it was \
                 listed as waiting for an id already in use, and the operator removed it; tested \
-                in server/replica/tests/replica/main.rs",
+                in server/core/replica/tests/replica/main.rs",
     },
     Regression {
         seed: 1777,
         profile: "mixed",
         story: "a new member learned the membership after it had changed: it knew only the \
                 initial members, was linked to another new node, and never got the log; tested in \
-                server/replica/src/bootstrap.rs",
+                server/core/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 111,
@@ -109,7 +109,7 @@ const ALL: &[Regression] = &[
         profile: "mixed",
         story: "two nodes were removed while down and stayed linked to each other, so neither \
                 searched for a member that could report their removal; tested in \
-                server/replica/src/bootstrap.rs",
+                server/core/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 712,
@@ -122,7 +122,7 @@ const ALL: &[Regression] = &[
         profile: "churn",
         story: "a new member restarted before it got the log and forgot which node had admitted \
                 it; its leader had the larger id and did not dial; tested in \
-                server/replica/src/bootstrap.rs",
+                server/core/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 50_363,
@@ -134,7 +134,7 @@ const ALL: &[Regression] = &[
         seed: 2_000_269,
         profile: "churn",
         story: "a new node caught up on a full disk, could not persist the end of its recovery, \
-                and exited; tested in server/replica/tests/replica/recovery.rs",
+                and exited; tested in server/core/replica/tests/replica/recovery.rs",
     },
     Regression {
         seed: 65_291_702_137_395,

@@ -1,5 +1,5 @@
 //! The frequent requests and responses of etcd's API, on borrowed bytes. The field numbers are those
-//! of `server/etcd-api/proto`, and the tests compare each message with its `prost` type.
+//! of `server/api/etcd-api/proto`, and the tests compare each message with its `prost` type.
 
 use std::io;
 

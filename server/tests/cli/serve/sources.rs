@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 mod source_dirs;
 
 /// The published crates outside `server/`.
-const CRATES: [&str; 5] = ["client", "engine", "protocol", "raft", "tls"];
+const CRATES: [&str; 5] = ["clients/rust", "engine", "protocol", "raft", "tls"];
 
 /// The keys that the JSON log format writes itself.
 const RESERVED: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
@@ -15,14 +15,14 @@ const RESERVED: [&str; 6] = ["timestamp", "level", "target", "message", "span", 
 /// The uses of `Debug` formatting that are allowed in log lines and errors, by file and expression.
 const DEBUG_ALLOWED: &[(&str, &str)] = &[
     // These messages describe a reply of the wrong type, which only a bug in the server causes.
-    ("client/src/bulk.rs", "{other:?}"),
-    ("client/src/client.rs", "{response:?}"),
-    ("client/src/core/sessions.rs", "{other:?}"),
-    ("client/src/core/watches.rs", "{response:?}"),
-    ("client/src/transaction.rs", "reply.results"),
-    ("server/ctl/src/connect.rs", "{response:?}"),
-    ("server/ctl/src/hold/keep_alive.rs", "{response:?}"),
-    ("server/ctl/src/txn/report.rs", "{result:?}"),
+    ("clients/rust/src/bulk.rs", "{other:?}"),
+    ("clients/rust/src/client.rs", "{response:?}"),
+    ("clients/rust/src/core/sessions.rs", "{other:?}"),
+    ("clients/rust/src/core/watches.rs", "{response:?}"),
+    ("clients/rust/src/transaction.rs", "reply.results"),
+    ("server/tools/ctl/src/connect.rs", "{response:?}"),
+    ("server/tools/ctl/src/hold/keep_alive.rs", "{response:?}"),
+    ("server/tools/ctl/src/txn/report.rs", "{result:?}"),
 ];
 
 /// One macro call or attribute found in the source code, such as a log line or an error message.
