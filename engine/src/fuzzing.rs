@@ -36,9 +36,6 @@ pub use store::store_ops;
 pub use wal::{WalCounters, wal_crash_images};
 pub use world::{IDENTITY, World, body_of, small_options};
 
-#[doc(hidden)]
-pub use crate::compat::simulated::{Difference, Tally};
-
 /// Fuzz target for log recovery. The first byte selects whether the rest is a list of byte patches
 /// to log files, or a script of writes and crashes. After a `W`, the script runs on a
 /// [`Wal`](crate::Wal).

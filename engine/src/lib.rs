@@ -52,8 +52,6 @@ struct Readme;
 pub mod bytes_reader;
 mod checkpoint;
 mod codec;
-#[doc(hidden)]
-mod compat;
 mod damage;
 pub mod disk;
 mod engine;
@@ -117,6 +115,3 @@ pub use values::batch::{StoredValue, ValueBatch, value_footprint, values_in};
 pub use values::cleaner::ValueIndex;
 pub use values::read::{CachePolicy, Reader};
 pub use wal::Wal;
-
-#[doc(hidden)]
-pub use compat::{CacheIndex, LookLock, Reading, Room, Rot, ValueUsage, Wanted};

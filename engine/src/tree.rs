@@ -54,9 +54,6 @@ pub use prefetch::Hint;
 pub use range::Range;
 pub use slice::Slice;
 
-#[doc(hidden)]
-pub use crate::compat::{Remains, touch};
-
 use fences::Fences;
 use node::leaf::{Item, Leaf};
 use node::{Node, Path};

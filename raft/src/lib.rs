@@ -65,8 +65,6 @@ struct Readme;
 
 mod batch;
 mod candidate;
-#[doc(hidden)]
-mod compat;
 mod config;
 mod core;
 mod error;
@@ -102,6 +100,3 @@ pub use raft::Raft;
 pub use raft::explore::Timer;
 pub use ready::*;
 pub use types::*;
-
-#[doc(hidden)]
-pub use compat::DoubtId;

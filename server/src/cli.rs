@@ -191,8 +191,6 @@ fn report(failure: &Failure) -> ExitCode {
 }
 
 #[cfg(test)]
-mod compatibility;
-#[cfg(test)]
 mod documentation;
 #[cfg(test)]
 mod reference;

@@ -12,6 +12,3 @@ pub mod member;
 pub mod serve;
 pub mod settings;
 pub mod wal;
-
-#[doc(hidden)]
-pub use crate::compat::commands::*;

@@ -4,10 +4,5 @@
 
 pub mod cli;
 pub mod commands;
-#[doc(hidden)]
-mod compat;
 pub mod dev;
 mod version;
-
-#[doc(hidden)]
-pub use compat::*;

@@ -19,9 +19,6 @@ use crate::options::Options;
 
 pub use super::file_system::Mount;
 
-#[doc(hidden)]
-pub use crate::compat::medium_warning;
-
 /// The disk backend that the operator requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Backend {

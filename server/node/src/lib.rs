@@ -5,8 +5,6 @@
 
 pub mod admin;
 mod alarm;
-#[doc(hidden)]
-mod compat;
 pub mod config;
 pub mod descriptors;
 pub mod encryption;

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use crate::support::http::{get, get_console, read_to_end, send};
 use crate::support::{Certificates, Node, PASSWORD, holdfast, layout, run, run_with_input};
 
-mod compatibility;
 mod foreign_data;
 mod log_metrics;
 mod monitors;

@@ -36,7 +36,6 @@ mod process_1;
 mod quota;
 mod recovery;
 mod rejections;
-mod released_paths;
 mod replacement;
 mod restore;
 mod scripts;

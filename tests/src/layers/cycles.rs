@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::modules::{Crate, Segments, is_exempt};
+use super::modules::{Crate, Segments};
 use super::{Package, assert_no_violations, packages};
 
 /// The import graph between sibling modules. Maps each module to the siblings that it imports, and
@@ -16,7 +16,7 @@ type Imports = BTreeMap<Segments, BTreeMap<Segments, String>>;
 
 fn imports(parsed: &Crate) -> Imports {
     let mut imports = Imports::new();
-    for (id, module) in parsed.modules.iter().filter(|(id, _)| !is_exempt(id)) {
+    for (id, module) in &parsed.modules {
         for path in &module.paths {
             let visited = parsed.resolve(id, path);
             // Find the imported module: the first module on the path that is neither `id` nor one
@@ -107,7 +107,6 @@ fn parent_items_comments_and_exempt_modules_form_no_cycle() {
         "/// See [`crate::a::A`].\nconst TEXT: &str = \"crate::a::A\";",
         "#[cfg(test)] mod tests { use crate::a::A; }",
         "#[cfg(test)] fn f<T, U>(a: crate::A) {}",
-        "mod compat { use crate::a::A; }",
     ] {
         assert_no_violations(&check(code));
     }

@@ -20,8 +20,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("protocol", &[]),
     ("tls", &[]),
     ("clients/rust", &["protocol", "tls"]),
-    ("compat/protocol", &["protocol"]),
-    ("compat/client", &["clients/rust"]),
 
     ("server/api/etcd-api", &[]),
     ("server/api/http2", &[]),

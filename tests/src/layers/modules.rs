@@ -37,12 +37,6 @@ pub(super) struct Module {
     globs: Vec<Segments>,
 }
 
-/// Returns whether a module is exempt from the structure checks. Modules named `compat` are exempt,
-/// because aliases of renamed items import from their whole crate.
-pub(super) fn is_exempt(module: &[String]) -> bool {
-    module.iter().any(|name| name == "compat")
-}
-
 impl Crate {
     /// Parses the file `root` and the modules that it declares, using `read` to get their text.
     pub(super) fn load(root: &Path, read: &dyn Fn(&Path) -> String) -> Crate {

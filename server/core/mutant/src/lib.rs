@@ -8,16 +8,13 @@
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// Defines [`Mutant`] and the list of its variants. A retired variant has no effect, and exists
-/// only because a release exported its name.
+/// Defines [`Mutant`] and the list of its variants.
 macro_rules! mutants {
-    ($($(#[$doc:meta])+ $name:ident,)+ @retired $($retired:ident)+) => {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
         /// A deliberate bug. A code such as P44 names a pitfall in `docs/internals/pitfalls.md`.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-        #[non_exhaustive]
         pub enum Mutant {
             $($(#[$doc])+ $name,)+
-            $(#[doc(hidden)] $retired,)+
         }
 
         #[cfg(feature = "mutants")]
@@ -164,24 +161,14 @@ mutants! {
     /// The leader evaluates a write's conditions for a quota although unapplied entries may change
     /// their result.
     ForecastIgnoresUnapplied,
-
-    @retired
-    PackedTooEarly PackedWithoutLifetimes BlockContextKept HistoryEndUnchecked CorruptViewFinished
-    RequirementIgnored RightsIgnored ExpiryIgnoresGeneration ClosedLockGranted ReplacedToldDone
-    StopToldNotDone PassedNotTold KeptAliveWhileExpiring RemovedNotTold NamesakeKept AskedWhileOwed
-    LevelOfAny PastTooNew SequenceNotCompared BackfillWithoutTombstones ReusedByChecksum
-    SnapshotReusesNothing SnapshotReplacesLastHistory DiscardWithoutQuorum DiscardWithoutDoubt
-    RestOfRevisionSkipped AclNotChecked PriorityWithoutBackoff
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// Enables this mutant for the whole process.
     ///
-    /// Requires: the process has not yet checked for a mutant or chosen a different one, and this
-    /// mutant is in [`Mutant::ALL`].
+    /// Requires: the process has not yet checked for a mutant or chosen a different one.
     pub fn choose(self) {
-        assert!(Mutant::ALL.contains(&self), "the mutant {self:?} is retired, and has no effect");
         let chosen = CHOSEN.get_or_init(|| Some(self));
         assert_eq!(*chosen, Some(self), "the mutant must be chosen once, before its first use");
     }

@@ -24,8 +24,6 @@ mod cleanable;
 mod clock;
 mod commit_timer;
 mod compactor;
-#[doc(hidden)]
-mod compat;
 mod context;
 mod cursor_order;
 mod error;

@@ -90,8 +90,6 @@ macro_rules! context {
 
 mod apply;
 mod availability;
-#[doc(hidden)]
-mod compat;
 mod disk;
 mod inputs;
 mod maintenance;

@@ -24,8 +24,6 @@ pub mod auth;
 pub mod authenticator;
 pub mod clients;
 pub mod cluster;
-#[doc(hidden)]
-pub mod compat;
 mod dispatcher;
 pub mod drain;
 mod handle;

@@ -20,8 +20,6 @@ mod change_reader;
 mod changes;
 mod command;
 mod compare;
-#[doc(hidden)]
-pub mod compat;
 mod consumers;
 mod counters;
 mod deferred_delete;

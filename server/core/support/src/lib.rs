@@ -6,8 +6,6 @@ pub mod availability;
 pub mod certificates;
 pub mod clock;
 pub mod cluster_report;
-#[doc(hidden)]
-mod compat;
 pub mod condition;
 #[cfg(feature = "simulated")]
 pub mod corpus;

@@ -7,8 +7,6 @@ pub mod access;
 pub mod append;
 pub mod cert;
 pub mod compact;
-#[doc(hidden)]
-mod compat;
 pub mod completions;
 pub mod connect;
 pub mod count;
