@@ -88,7 +88,10 @@ SCHEDULING = (".ci/run", "scripts/soak", *(f"tests/soak/{name}.py" for name in (
 UNREAD = (*DOCUMENTS, *SCHEDULING)
 COSTS = ("bench/*.txt", "scripts/costs", "tests/counts/*")
 UNREAD_BY_RELEASE = (*UNREAD, *COSTS, "scripts/check-*", "scripts/figures", "spec/*", "tests/figures/*")
-CRATE_TESTS = (*(f"{crate}/tests/*.rs" for crate in ("bench", "clients/rust", "engine", "protocol", "raft", "server*", "tls")), "*/tests.rs")
+CRATE_TESTS = (
+    *(f"{crate}/tests/*.rs" for crate in ("bench", "clients/rust", "engine", "protocol", "raft", "server*", "tls")),
+    "*/tests.rs",
+)
 UNREAD_BY_CLUSTERS = (*UNREAD_BY_RELEASE, *CRATE_TESTS, "tests/src/*", "tests/tests/*")
 UNREAD_BY_RUST_TESTS = (*UNREAD_BY_RELEASE, "clients/go/*", "scripts/upgrade", "tests/harness/*", "tests/interop/*", "tests/system/*")
 UNREAD_BY_MUTANTS = (*UNREAD_BY_RUST_TESTS, *CRATE_TESTS, "clients/conformance/*", "clients/python/*", "deploy/*")
@@ -129,7 +132,7 @@ class Check:
 
 def all_checks() -> list[Check]:
     """Those that need only `BUILD` come first."""
-    checks = [*searches(), *rust_tests(), *upgrades(), *limits(), *fuzzing(), *interop_checks(), *project_checks(), *model_checks()]
+    checks = [*searches(), *rust_tests(), upgrade(), *limits(), *fuzzing(), *interop_checks(), *project_checks(), *model_checks()]
     checks += (replace(check, unread=SCHEDULING) for check in checks_with_documents())
     return sorted(checks, key=lambda check: (list(Group).index(check.group), bool(check.preparation)))
 
@@ -175,7 +178,7 @@ def searches() -> Iterator[Check]:
 
 
 def rust_tests() -> Iterator[Check]:
-    """Every Rust test, including the ignored ones and those of released programs and data."""
+    """Every Rust test, including the ignored ones and those of released data."""
     sizes = " ".join(f"{name}={size}" for name, size in TEST_SIZES.items())
     tests = f"HOLDFAST_TEST_EXTRAS=1 PROPTEST_RNG_SEED=$SEED {sizes} cargo test --workspace --tests --no-fail-fast -- --include-ignored"
     tools = ["faketime", "ip", "logrotate", "mkfs.ext4", "mkfs.xfs", "openssl", "strace", "xz"]
@@ -192,13 +195,11 @@ def rust_tests() -> Iterator[Check]:
         yield Check(f"mutants-{number}", command, 200, group=Group.RELEASE, unread=UNREAD_BY_MUTANTS, shares_machine=True)
 
 
-def upgrades() -> Iterator[Check]:
-    """One check for each release that `scripts/upgrade` offers, newest first."""
-    releases = re.findall(r"--from \{(.+?)\}", run(ROOT / "scripts/upgrade", "--help"))[0].split(",")
-    for release in releases:
-        name = "upgrade" if release == releases[0] else f"upgrade-from-{release}"
-        command = f'scripts/upgrade --new "$HOLDFAST" --from {release}'
-        yield Check(name, command, 150, ["etcdctl"], Group.RELEASE, preparation=f"{command} --build-only", unread=UNREAD_BY_CLUSTERS)
+def upgrade() -> Check:
+    command = 'scripts/upgrade --new "$HOLDFAST"'
+    return Check(
+        "upgrade", command, 210, ["etcdctl", "go"], Group.RELEASE, preparation=f"{command} --build-only", unread=UNREAD_BY_CLUSTERS
+    )
 
 
 def limits() -> Iterator[Check]:
@@ -223,7 +224,6 @@ def project_checks() -> Iterator[Check]:
     openraft = "cargo test --package holdfast-openraft --features openraft"
     check = Check("openraft", openraft, 120, needs_build=False, preparation=f"{openraft} --no-run")
     yield replace(check, unread=UNREAD_BY_RUST_TESTS, is_search=True)
-    yield Check("semver", "scripts/check-semver", 600, needs_build=False, preparation="scripts/check-semver --build-only")
     yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
     yield Check("log-operations", 'scripts/check-logs operations --bin "$PROGRAMS" --scale 0.2', 60)
     yield Check("console", 'scripts/check-console "$HOLDFAST"', 40, ["chromedriver", "chromium"])
@@ -238,7 +238,7 @@ def project_checks() -> Iterator[Check]:
     yield Check("sanitizer", "scripts/asan", 180, needs_build=False, preparation="scripts/asan --no-run")
     yield Check("costs", "scripts/costs", 480, ["nm", "perf", "valgrind"], needs_build=False, preparation="scripts/costs --build-only")
     for api in speed.APIS:
-        check = Check(f"speed-{api}", f"scripts/check-speed --api {api}", 330 * len(speed.RELEASES), group=Group.TIMING)
+        check = Check(f"speed-{api}", f"scripts/check-speed --api {api}", 330, group=Group.TIMING)
         yield replace(check, needs_build=False, preparation="scripts/check-speed --build-only")
 
 

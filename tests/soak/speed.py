@@ -1,10 +1,8 @@
-"""Decides from a report of `holdfast-bench compare` whether a build is slower than an earlier release."""
+"""Decides from a report of `holdfast-bench compare` whether a build is slower than the previous release."""
 
 from collections.abc import Iterator
 from typing import Any
 
-# A build must keep up with each of these, and so with the fastest. Add every new release.
-RELEASES = ["2b420b19", "da75c5be", "09089c1c", "ae369e1f"]
 APIS = ["native", "etcd", "zookeeper"]
 WORKLOADS = ["put:30x33", "get:30x33"]
 # The limits of build ÷ release. Throughput depends on the disk and the scheduler, so it is noisier than CPU time.

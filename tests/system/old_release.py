@@ -10,12 +10,14 @@ from pathlib import Path
 from harness import tools
 from harness.processes import ROOT, TARGET, attempt, run
 
+# 0.1.6, the only release whose programs must keep working.
+COMMIT = "ae369e1f"
 PROGRAMS = ("holdfast", "holdfast-bench")
 
 
 @dataclass(frozen=True)
 class Release:
-    """A directory with a release's `holdfast`, `holdfast-bench` and `python/holdfast_client`."""
+    """A directory with a release's `holdfast` and `holdfast-bench`, and its client libraries in `python` and `go`."""
 
     path: Path
 
@@ -31,8 +33,12 @@ class Release:
     def python(self) -> str:
         return str(self.path / "python")
 
+    @property
+    def go(self) -> Path:
+        return self.path / "go"
+
     def missing(self) -> list[str]:
-        return [name for name in (*PROGRAMS, "python/holdfast_client") if not (self.path / name).exists()]
+        return [name for name in (*PROGRAMS, "python/holdfast_client", "go/go.mod") if not (self.path / name).exists()]
 
 
 def is_in_history(commit: str) -> bool:
@@ -97,7 +103,8 @@ def build(commit: str) -> None:
 
     for name in PROGRAMS:
         shutil.copy(work / "target" / "debug" / name, done)
-    shutil.copytree(source / "clients" / "python", done / "python")
+    for client in ("python", "go"):
+        shutil.copytree(source / "clients" / client, done / client)
     # The rename comes last, so that an interrupted build leaves no partial cache.
     shutil.rmtree(cache, ignore_errors=True)
     done.rename(cache)

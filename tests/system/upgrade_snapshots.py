@@ -21,7 +21,7 @@ def send_snapshot(cluster: Cluster, node: int, program: str, command: Callable[.
         command("put", f"snapshot/{number}", value)
     installed = cluster.processes[node].output().count("snapshot installed")
     cluster.stop(node)
-    run(program, "member", "rebuild", "--yes", "--even-if-last", cluster.data(node))
+    run(program, "member", "rebuild", "--yes", "--force", cluster.data(node))
     cluster.server_program = program
     cluster.launch(node)
     wait_until(f"node {node} installs a snapshot", lambda: cluster.processes[node].output().count("snapshot installed") > installed)
