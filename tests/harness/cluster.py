@@ -56,7 +56,7 @@ class Cluster(Servers):
 
     def require_tls(self, *users: str) -> None:
         """Issues certificates for the nodes, `admin` and `users`. Nodes then start with TLS, and client commands run as `admin`."""
-        for kind in (["authority"], ["node", self.host], *(["user", user] for user in ("admin", *users))):
+        for kind in (["ca"], ["node", self.host], *(["user", user] for user in ("admin", *users))):
             run(self.server_program, "cert", *kind, "--dir", self.directory)
         node = self.tls_files(self.host)
         self.flags += [f"--tls-cert={node['cert']}", f"--tls-key={node['key']}", f"--tls-ca={node['cacert']}"]

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from harness.checks import require, retry_until, wait_until
 from harness.cluster import Cluster
 from harness.processes import attempt, run
-from holdfast_client import Client, Code, Delete, HoldfastError, KeyRange, Put, Require, Session, holds, record_key
+from holdfast_client import Client, Code, Delete, HoldfastError, KeyRange, Put, Require, Session, holds, numbered_key
 
 PREFIX = "data/"
 POSITION_KEY = "position"
-RECORD_KEY_BYTES = len(record_key(PREFIX, 0))
+NUMBERED_KEY_BYTES = len(numbered_key(PREFIX, 0))
 # What a record adds to the size of a write, besides its key and its value.
 OPERATION_BYTES = 48
 CONSUMED_RECORDS = 20
@@ -26,21 +26,21 @@ RETRY_S = 0.1
 class Shape:
     name: str
     value_bytes: int
-    # The length of random keys, or 0 for appended records.
+    # The length of random keys, or 0 for numbered keys.
     key_bytes: int = 0
     # The size of one write. It must be small against the limit, so that a fill ends close to that limit.
     batch_bytes: int = 96 << 10
 
     @property
     def batch_size(self) -> int:
-        return max(1, self.batch_bytes // (OPERATION_BYTES + self.value_bytes + (self.key_bytes or RECORD_KEY_BYTES)))
+        return max(1, self.batch_bytes // (OPERATION_BYTES + self.value_bytes + (self.key_bytes or NUMBERED_KEY_BYTES)))
 
 
 # Ten of these fill a log file of 1 MiB, with room for the small writes between them. Otherwise the timing of those writes would
 # decide whether a file holds one value more, which is as much as the margin of the target.
 LARGE = Shape("large values", 96_000)
 MEDIUM = Shape("medium values", 1_000)
-TINY = Shape("tiny records", 8)
+TINY = Shape("tiny values", 8)
 LONG_KEYS = Shape("random 200-byte keys", 8, 200)
 HUGE_KEYS = Shape("random 2,000-byte keys", 100, 2_000)
 
@@ -63,7 +63,7 @@ class Records:
                 keys = [PREFIX + text for text in self._texts(shape.batch_size, shape.key_bytes - len(PREFIX))]
                 self.session.transaction(list(map(Put, keys, values)))
             else:
-                keys = [f"{PREFIX}{position:020}" for position in self.session.append_batch(PREFIX, values)]
+                keys = [f"{PREFIX}{number:020}" for number in self.session.put_numbered_batch(PREFIX, values)]
         except HoldfastError as error:
             if error.code is not Code.RESOURCE_EXHAUSTED:
                 raise
