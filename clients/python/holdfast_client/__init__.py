@@ -59,10 +59,8 @@ from ._types import (
     Item,
     KeyChange,
     KeyRange,
-    Moment,
     Order,
     RangeItem,
-    ReaderPlace,
     Record,
     lasting,
     record_key,
@@ -90,9 +88,6 @@ from .errors import (
 __version__ = "0.2.0"
 """The version of this package. The build reads it from here."""
 
-Draft = OptimisticTxn
-"""The former name of `OptimisticTxn`."""
-
 __all__ = [
     "Add",
     "Added",
@@ -118,7 +113,6 @@ __all__ = [
     "Deleted",
     "DeletedCount",
     "Done",
-    "Draft",
     "Event",
     "EventKind",
     "Fenced",
@@ -146,7 +140,6 @@ __all__ = [
     "Message",
     "MessagesMissed",
     "ModRevision",
-    "Moment",
     "NotACounter",
     "NotHolder",
     "Operation",
@@ -162,7 +155,6 @@ __all__ = [
     "QuotaExceeded",
     "RangeItem",
     "Read",
-    "ReaderPlace",
     "Receipt",
     "Record",
     "Records",

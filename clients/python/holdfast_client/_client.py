@@ -692,9 +692,6 @@ class Client(ClientHandle, Writer):
         """
         return self._runner.run(self._reads.commit_offset(reader, revision, timeout))
 
-    keep_place = commit_offset
-    """The former name of `commit_offset`."""
-
     def readers(self, *, timeout: float | None = None) -> list[ConsumerOffset]:
         """Returns the names and positions of all change feed consumers that were stored with `commit_offset`.
 

@@ -229,7 +229,3 @@ def record_position(prefix: Text, key: Text) -> int | None:
 
 
 Items = Sequence[RangeItem]
-
-# The former names of two classes. They must stay in this module, because pickles from earlier releases refer to them.
-Moment = ChangePosition
-ReaderPlace = ConsumerOffset

@@ -463,7 +463,6 @@ class Client(ClientHandle, Writer):
     records = _returning(threads.Client.records, Records)
     logs = _awaited(threads.Client.logs)
     commit_offset = _awaited(threads.Client.commit_offset)
-    keep_place = commit_offset
     readers = _awaited(threads.Client.readers)
     compact = _awaited(threads.Client.compact)
     close = _awaited(threads.Client.close, is_cleanup=True)
@@ -474,7 +473,3 @@ class Client(ClientHandle, Writer):
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         with log_if_masked(error):
             await self.close(timeout=self._timeout_after(error))
-
-
-Draft = OptimisticTxn
-"""The former name of `OptimisticTxn`."""
