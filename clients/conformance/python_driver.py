@@ -279,19 +279,11 @@ class Driver:
         leaders = on.observe(request["name"])
         return value_of(await leaders.__anext__() if isinstance(on, aio.Client) else next(leaders))
 
-    async def do_append(self, on: Any, request: Json) -> Any:
-        if isinstance(on, LOGS):
-            return (await done(on.append_batch(request["values"], operations=operations_of(request), **pick(request, "after")))).start
-        return await done(on.append(request["prefix"], request["value"]))
+    async def do_put_numbered(self, on: Any, request: Json) -> Any:
+        return await done(on.put_numbered(request["prefix"], request["value"]))
 
-    async def do_records(self, on: Any, request: Json) -> Any:
-        records, values = on.records(request["prefix"]), list[str | None]()
-        while len(values) < request["count"]:
-            values += map(value_of, await done(records.next()))
-        return values
-
-    async def do_trim_records(self, on: Any, request: Json) -> Any:
-        return await done(on.trim_records(request["prefix"], request["before"]))
+    async def do_append(self, log: Any, request: Json) -> Any:
+        return (await done(log.append_batch(request["values"], operations=operations_of(request), **pick(request, "after")))).start
 
     async def do_log(self, on: Any, request: Json) -> None:
         self._handles[request["as"]] = on.log(request["name"])

@@ -241,11 +241,11 @@ func TestInvalidRequestIsNotSent(t *testing.T) {
 		for range txnDepthMax {
 			deep = If().Then(deep)
 		}
-		_, err := n.client.Append(ctx, "log/", nil)
+		_, err := n.client.PutNumbered(ctx, "log/", nil)
 		wantError(t, err, ErrUnsupportedVersion, NotDone)
-		_, err = n.client.Txn(ctx, If().Else(OpAppend("log/", nil)))
+		_, err = n.client.Txn(ctx, If().Else(OpPutNumbered("log/", nil)))
 		wantError(t, err, ErrBadRequest, NotDone)
-		_, err = n.client.Txn(ctx, OpAppend("log/", nil), OpPutSequential("queue/", nil))
+		_, err = n.client.Txn(ctx, OpPutNumbered("log/", nil), OpPutSequential("queue/", nil))
 		wantError(t, err, ErrBadRequest, NotDone)
 		_, err = n.client.Txn(ctx, OpPut("key", make([]byte, 2<<20)))
 		wantError(t, err, ErrTooLarge, NotDone)
@@ -335,44 +335,42 @@ func emptyPage(revision uint64, more bool) func(fakeRequest) {
 	}
 }
 
-func TestFollowWatchesFromTheRevisionOfEachScan(t *testing.T) {
+func TestMirrorWatchesFromTheRevisionOfItsScan(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
-		first := RecordKey("log/", 5)
-		watchAfter := func(revision uint64) func(fakeRequest) {
-			return func(r fakeRequest) {
-				var e wire.Encoder
-				e.Begin(nil, valueBytesMax)
-				watchRequest{keys: Between(first, "log/:"), after: &Position{Revision: revision}, only: onlyPuts}.encode(&e)
-				if want, _ := e.End(r.Header); !bytes.HasSuffix(want, r.body) {
-					t.Errorf("%q is no watch of the records after revision %d", r.body, revision)
-				}
-				r.refuse(ErrCompacted, 0)
+		n.handle(wire.Scan, inTurn(emptyPage(7, false), emptyPage(30, true)))
+		n.handle(wire.WatchOpen, func(r fakeRequest) {
+			var e wire.Encoder
+			e.Begin(nil, valueBytesMax)
+			watchRequest{keys: Prefix("jobs/"), after: &Position{Revision: 7}}.encode(&e)
+			if want, _ := e.End(r.Header); !bytes.HasSuffix(want, r.body) {
+				t.Errorf("%q is no watch of the prefix after revision 7", r.body)
 			}
-		}
-		// The reader must skip the deletion, and reject the last page as malformed.
-		n.handle(wire.Scan, inTurn(emptyPage(7, false), emptyPage(20, false), emptyPage(30, true)))
-		n.handle(wire.WatchOpen, inTurn(watchAfter(7), func(r fakeRequest) { deletion(first, 21)(r); hangUp(r) }, watchAfter(21)))
-		var last error
-		for record, err := range n.client.Follow(t.Context(), "log/", 5) {
-			if last = err; err == nil {
-				t.Errorf("got %+v", record)
+			r.refuse(ErrCompacted, 0)
+		})
+		// The second mirror must reject its page as malformed.
+		for _, want := range []error{ErrCompacted, errEmptyPage} {
+			watcher := n.client.Mirror(Prefix("jobs/"))
+			var last error
+			for _, err := range watcher.Events(t.Context()) {
+				last = err
 			}
+			wantError(t, last, want, NotDone)
+			watcher.Close()
 		}
-		wantError(t, last, errEmptyPage, NotDone)
 	})
 }
 
-func TestDraftDoesNotRepeatAnAppendWithAnUnknownOutcome(t *testing.T) {
+func TestDraftDoesNotRepeatANumberedPutWithAnUnknownOutcome(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
 		n.handle(wire.Append, hangUp)
 		draft := n.client.NewDraft()
-		draft.Append("log/", nil)
+		draft.PutNumbered("log/", nil)
 		for range 2 {
 			_, err := draft.Commit(t.Context())
 			wantError(t, err, ErrUnavailable, Unknown)
 		}
 		if count := n.count(wire.Append); count != 1 {
-			t.Errorf("the append was sent %d times", count)
+			t.Errorf("the commit was sent %d times", count)
 		}
 	})
 }

@@ -46,7 +46,7 @@ type Draft struct {
 	unchanged []Op
 	// writes has nil for a deletion.
 	writes     map[string][]byte
-	appends    []Op
+	numbered   []Op
 	incomplete bool
 	// failed has the operations of a commit that returned an error, and maybeDone whether any
 	// attempt may have stored them.
@@ -108,23 +108,24 @@ func (d *Draft) Put(key string, value []byte) {
 // Delete deletes a key at the commit.
 func (d *Draft) Delete(key string) { d.failed, d.writes[key] = nil, nil }
 
-// Append adds a record under prefix at the commit, as [KV.Append] does. The draft's own reads do
-// not return the record, because it has no position yet.
-func (d *Draft) Append(prefix string, value []byte) {
-	d.failed, d.appends = nil, append(d.appends, OpAppend(prefix, bytes.Clone(value)))
+// PutNumbered creates a numbered key of prefix at the commit, as [KV.PutNumbered] does. The draft's
+// own reads do not return the key, because it has no number yet.
+func (d *Draft) PutNumbered(prefix string, value []byte) {
+	d.failed, d.numbered = nil, append(d.numbered, OpPutNumbered(prefix, bytes.Clone(value)))
 }
 
 // Commit applies the writes atomically, and empties the draft. It returns false and changes nothing
 // after a conflict; the application then starts again from its first read.
 //
 // After an error, a Commit that directly follows sends the same transaction again. If the outcome is
-// unknown and the draft has an append, that Commit fails instead, so that no record is stored twice.
+// unknown and the draft has a numbered key, that Commit fails instead, so that no value is stored
+// under two numbers.
 func (d *Draft) Commit(ctx context.Context) (bool, error) {
 	ops, maybeDone, incomplete := d.failed, d.failed != nil && d.maybeDone, d.incomplete
-	if maybeDone && traitsOf(ops).appends {
-		return false, &Error{Code: ErrUnavailable, Message: "an earlier attempt of the commit may have appended its records"}
+	if maybeDone && traitsOf(ops).numbered {
+		return false, &Error{Code: ErrUnavailable, Message: "an earlier attempt of the commit may have created its numbered keys"}
 	}
-	if len(d.writes)+len(d.appends) > 0 {
+	if len(d.writes)+len(d.numbered) > 0 {
 		ops = d.ops()
 	}
 	*d = *d.kv.NewDraft()
@@ -166,5 +167,5 @@ func (d *Draft) ops() []Op {
 			ops = append(ops, OpDelete(Key(key)))
 		}
 	}
-	return append(ops, d.appends...)
+	return append(ops, d.numbered...)
 }

@@ -140,7 +140,7 @@ func ExampleClient_CommitOffset() {
 	// Output: [{indexer 1}] <nil>
 }
 
-func ExampleKV_Append() {
+func ExampleKV_PutNumbered() {
 	ctx, client := context.Background(), connect()
 	defer client.Close()
 	session, err := client.NewSession(ctx, holdfast.SessionTTL(time.Minute))
@@ -149,17 +149,15 @@ func ExampleKV_Append() {
 	}
 	defer session.Close(ctx)
 
-	position, err := session.Append(ctx, "orders/", []byte("two pizzas"))
+	number, err := session.PutNumbered(ctx, "orders/", []byte("two pizzas"))
 	if err != nil {
 		log.Fatal(err)
 	}
-	for record, err := range client.Follow(ctx, "orders/", position) {
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Println(string(record.Value))
-		break
+	order, err := client.Get(ctx, holdfast.NumberedKey("orders/", number))
+	if err != nil {
+		log.Fatal(err)
 	}
+	fmt.Println(string(order.Value))
 	// Output: two pizzas
 }
 

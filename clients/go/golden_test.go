@@ -104,7 +104,7 @@ func goldenRequests() map[string]request {
 			OpDelete(jobs), OpAdd("count", -2), OpPutSequential("queue/", []byte("job"), ephemeral), OpAdvance("register", 41),
 		},
 		"append": appendRequest{txnRequest{
-			Require(Holds("orders", 7)), OpAppend("orders/", []byte("paid")), OpAppend("orders/", []byte("sent"), WithTTL(time.Minute)),
+			Require(Holds("orders", 7)), OpPutNumbered("orders/", []byte("paid")), OpPutNumbered("orders/", []byte("sent"), WithTTL(time.Minute)),
 		}},
 		"compact":         numberRequest{wire.Compact, 9},
 		"keep_place":      keepPlaceRequest{"index", 9},

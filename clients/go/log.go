@@ -95,7 +95,7 @@ func (l Log) Name() string { return l.name }
 type CommitOption func(*logWriteRequest)
 
 // WithOps adds operations on keys, such as [Require] and [OpPut], which run before the changes of
-// logs. They cannot include [If], reads, [OpAppend] or [OpPutSequential].
+// logs. They cannot include [If], reads, [OpPutNumbered] or [OpPutSequential].
 func WithOps(ops ...Op) CommitOption {
 	return func(r *logWriteRequest) { r.ops = append(r.ops, ops...) }
 }
@@ -254,8 +254,8 @@ func (l Log) write(ctx context.Context, req logWriteRequest) (logWritten, error)
 	switch all := traitsOf(req.ops); {
 	case all.invalid != nil:
 		return logWritten{}, all.invalid
-	case all.reads || all.appends || all.sequential || all.depth > 0:
-		return logWritten{}, notDone(ErrBadRequest, "a write of a log cannot have If, a read, OpAppend or OpPutSequential")
+	case all.reads || all.numbered || all.sequential || all.depth > 0:
+		return logWritten{}, notDone(ErrBadRequest, "a write of a log cannot have If, a read, OpPutNumbered or OpPutSequential")
 	}
 	return do(ctx, l.writeOperation(req), decodeLogWritten)
 }

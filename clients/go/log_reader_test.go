@@ -72,7 +72,7 @@ func TestCallsOfVersion11AreNotSentToAnOlderNode(t *testing.T) {
 			log.Retain(ctx, Retention{Bytes: 1}),
 			errorOf(log.AppendWith(ctx, [][]byte{nil}, WithOps(Require(counter)))),
 			errorOf(n.client.Txn(ctx, If().Else(If(counter)))),
-			errorOf(n.client.Txn(ctx, Require(counter), OpAppend("records/", nil))),
+			errorOf(n.client.Txn(ctx, Require(counter), OpPutNumbered("jobs/", nil))),
 		} {
 			wantError(t, err, ErrUnsupportedVersion, NotDone)
 		}

@@ -128,7 +128,6 @@ func TestReaderContinuesAfterACanceledWait(t *testing.T) {
 	equal(t, texts(reader.Next(ctx)), []string{"b", "c"})
 }
 
-// A reader of records skipped trimmed ones without an error.
 func TestReaderReportsMissedMessagesUntilItSkipsThem(t *testing.T) {
 	ctx, client, p := setUp(t)
 	log := client.Log(p)
@@ -149,7 +148,7 @@ func TestReaderReportsMissedMessagesUntilItSkipsThem(t *testing.T) {
 	equal(t, texts(reader.Next(ctx)), []string{"new"})
 }
 
-// A reader of records returned its whole backlog, whose results did not fit into a transaction.
+// The results of the whole backlog would not fit into a transaction.
 func TestConsumersCopyABacklogExactlyOnce(t *testing.T) {
 	const count = 10_000
 	ctx, client, p := setUp(t)

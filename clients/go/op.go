@@ -17,7 +17,7 @@ type Op interface {
 
 // traits summarize operations, including nested ones.
 type traits struct {
-	writes, reads, appends, sequential bool
+	writes, reads, numbered, sequential bool
 	// invalid is why an operation must not be sent.
 	invalid error
 	// version is the lowest protocol version that has the conditions.
@@ -38,7 +38,7 @@ func traitsOf(ops []Op) (all traits) {
 
 func (t traits) and(u traits) traits {
 	return traits{
-		writes: t.writes || u.writes, reads: t.reads || u.reads, appends: t.appends || u.appends,
+		writes: t.writes || u.writes, reads: t.reads || u.reads, numbered: t.numbered || u.numbered,
 		sequential: t.sequential || u.sequential, invalid: cmp.Or(t.invalid, u.invalid),
 		version: max(t.version, u.version), depth: max(t.depth, u.depth),
 	}
@@ -75,10 +75,10 @@ type leaf struct {
 	version uint16
 }
 
-// appendOp is a sequential put that makes its transaction an append.
-type appendOp struct{ leaf }
+// numberedOp is a sequential put that makes its transaction an [appendRequest].
+type numberedOp struct{ leaf }
 
-func (appendOp) traits() traits { return traits{writes: true, appends: true} }
+func (numberedOp) traits() traits { return traits{writes: true, numbered: true} }
 
 func (l leaf) traits() traits {
 	return traits{
@@ -97,10 +97,10 @@ func OpPut(key string, value []byte, options ...PutOption) Op {
 	return store(opPut, key, value, options)
 }
 
-// OpAppend adds a record to the log under prefix, as [KV.Append] does. Its result has the Key.
-// Its transaction can have [Require], but neither [If] nor [OpPutSequential].
-func OpAppend(prefix string, value []byte, options ...PutOption) Op {
-	return appendOp{store(opPutSequential, prefix, value, options)}
+// OpPutNumbered creates the next numbered key of prefix, as [KV.PutNumbered] does. Its result has
+// the Key. Its transaction can have [Require], but neither [If] nor [OpPutSequential].
+func OpPutNumbered(prefix string, value []byte, options ...PutOption) Op {
+	return numberedOp{store(opPutSequential, prefix, value, options)}
 }
 
 // OpPutSequential creates a key from prefix and the transaction's revision as 20 digits, with a

@@ -145,7 +145,7 @@ type txnRequest []Op
 func (txnRequest) kind() wire.Kind          { return wire.Transaction }
 func (r txnRequest) encode(e *wire.Encoder) { encodeOps(e, r) }
 
-// appendRequest is a transaction in which every sequential put appends a record.
+// appendRequest is a transaction in which every sequential put creates a numbered key.
 type appendRequest struct{ txnRequest }
 
 func (appendRequest) kind() wire.Kind { return wire.Append }

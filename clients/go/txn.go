@@ -35,14 +35,14 @@ func (kv KV) Txn(ctx context.Context, ops ...Op) (TxnResult, error) {
 	switch {
 	case all.invalid != nil:
 		return TxnResult{}, all.invalid
-	case all.appends && (all.sequential || all.depth > 0):
-		return TxnResult{}, notDone(ErrBadRequest, "OpAppend cannot be combined with If or OpPutSequential; use Require")
+	case all.numbered && (all.sequential || all.depth > 0):
+		return TxnResult{}, notDone(ErrBadRequest, "OpPutNumbered cannot be combined with If or OpPutSequential; use Require")
 	case all.depth > txnDepthMax:
 		return TxnResult{}, notDone(ErrTooLarge, "the transaction nests %d branches; the limit is %d", all.depth, txnDepthMax)
 	}
 	op := kv.write(txnRequest(ops))
 	op.largeReply, op.version = all.reads, all.version
-	if all.appends {
+	if all.numbered {
 		op.request, op.version = appendRequest{ops}, max(all.version, versionAppend)
 	}
 	if !all.writes {
@@ -74,7 +74,7 @@ func resultsMatch(ops []Op, results []OpResult) bool {
 			if result.tag != resultTags[op.tag] {
 				return false
 			}
-		case appendOp:
+		case numberedOp:
 			if result.tag != resultKey {
 				return false
 			}

@@ -113,10 +113,8 @@ func (c *Client) Watch(ctx context.Context, keys KeyRange, options ...WatchOptio
 // Mirror returns a watcher that delivers the current keys of a range as events, and then every
 // later change, with no gap in between. The current keys take at least one batch, which may be
 // empty, and [Watcher.Position] is zero until all of them have been delivered.
-func (c *Client) Mirror(keys KeyRange) *Watcher { return c.mirror(watchRequest{keys: keys}) }
-
-func (c *Client) mirror(req watchRequest) *Watcher {
-	f := c.newFeed(req)
+func (c *Client) Mirror(keys KeyRange) *Watcher {
+	f := c.newFeed(watchRequest{keys: keys})
 	go f.mirror()
 	return f.Watcher
 }

@@ -1,7 +1,7 @@
 """Python client for holdfast, a replicated log database with keys and locks.
 
 Use `Client` with threads and `holdfast_client.aio.Client` with asyncio. Both provide logs, key-value operations, atomic
-transactions, records, watches, sessions, locks and leader election.
+transactions, watches, sessions, locks and leader election.
 
     from holdfast_client import Client
 
@@ -14,7 +14,7 @@ Timeouts, TTLs and delays are in seconds. A failed request raises `HoldfastError
 states whether the request took effect.
 """
 
-from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Records, Session, Watcher
+from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Session, Watcher
 from ._elections import Leader
 from ._log_client import Consumer, Log, LogReader, Producer, Receipt
 from ._log_types import ConsumerStatus, LogRetention, LogStart, LogStatus, Message, ProducerStatus
@@ -25,7 +25,6 @@ from ._transactions import (
     Add,
     Added,
     Advance,
-    Append,
     Condition,
     Counter,
     Created,
@@ -39,6 +38,7 @@ from ._transactions import (
     ModRevision,
     Operation,
     Put,
+    PutNumbered,
     PutSequential,
     Read,
     Require,
@@ -61,10 +61,9 @@ from ._types import (
     KeyRange,
     Order,
     RangeItem,
-    Record,
+    key_number,
     lasting,
-    record_key,
-    record_position,
+    numbered_key,
 )
 from .errors import (
     Code,
@@ -92,7 +91,6 @@ __all__ = [
     "Add",
     "Added",
     "Advance",
-    "Append",
     "Certainty",
     "ChangePosition",
     "Client",
@@ -151,13 +149,12 @@ __all__ = [
     "Producer",
     "ProducerStatus",
     "Put",
+    "PutNumbered",
     "PutSequential",
     "QuotaExceeded",
     "RangeItem",
     "Read",
     "Receipt",
-    "Record",
-    "Records",
     "Require",
     "Result",
     "Session",
@@ -174,7 +171,7 @@ __all__ = [
     "absent",
     "exists",
     "holds",
+    "key_number",
     "lasting",
-    "record_key",
-    "record_position",
+    "numbered_key",
 ]

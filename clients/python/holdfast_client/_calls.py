@@ -18,7 +18,6 @@ from ._transactions import (
     Add,
     Added,
     Advance,
-    Append,
     Condition,
     Created,
     Delete,
@@ -26,13 +25,14 @@ from ._transactions import (
     ModRevision,
     Operation,
     Put,
+    PutNumbered,
     PutSequential,
     Require,
     Value,
-    appends,
     flatten,
+    puts_numbered,
 )
-from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, OpenRange, Order, RangeItem, range_of, record_position
+from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, OpenRange, Order, RangeItem, key_number, range_of
 from .errors import Code, ConditionFailed, HoldfastError, check
 
 Expected = int | str | bytes | None
@@ -140,16 +140,16 @@ class Writes:
     def transaction(self, operations: Sequence[Operation], timeout: float | None) -> Flow[TransactionDone]:
         return self.write(transaction_builder(operations), timeout, TransactionDone)
 
-    def append(self, prefix: Text, value: Text, timeout: float | None, life: int) -> Flow[int]:
-        return then(self.append_batch(prefix, [value], timeout, life), lambda positions: positions.start)
+    def put_numbered(self, prefix: Text, value: Text, timeout: float | None, life: int) -> Flow[int]:
+        return then(self.put_numbered_batch(prefix, [value], timeout, life), lambda numbers: numbers.start)
 
-    def append_batch(self, prefix: Text, values: Iterable[Text], timeout: float | None, life: int) -> Flow[range]:
+    def put_numbered_batch(self, prefix: Text, values: Iterable[Text], timeout: float | None, life: int) -> Flow[range]:
         if isinstance(values, (str, bytes, bytearray, memoryview)):
-            raise TypeError(f"append_batch takes a list of values, not one {type(values).__name__}; use append for one value")
+            raise TypeError(f"put_numbered_batch takes a list of values, not one {type(values).__name__}; use put_numbered for one value")
         # Iterate before the call starts, because the application's generator must not run inside the client.
-        records = [Append(prefix, value, life) for value in values]
-        check(bool(records), "append_batch needs at least one value")
-        return then(self.transaction(records, timeout), lambda done: positions_of(prefix, done))
+        puts = [PutNumbered(prefix, value, life) for value in values]
+        check(bool(puts), "put_numbered_batch needs at least one value")
+        return then(self.transaction(puts, timeout), lambda done: numbers_of(prefix, done))
 
     def add(self, key: Text, amount: int, timeout: float | None) -> Flow[int]:
         (result,) = (yield from self.transaction([Add(key, amount)], timeout)).results
@@ -182,23 +182,23 @@ def _check_deletable(keys: Keys) -> None:
 
 
 def transaction_builder(operations: Sequence[Operation]) -> Callable[[Origin], Any]:
-    """Returns a function that builds the request of a transaction. A transaction with an `Append` has a request kind of its own."""
+    """Returns a function that builds the request of a transaction. A transaction with a `PutNumbered` has a request kind of its own."""
     given = tuple(operations)
     check_deletes(given)
-    if not any(map(appends, given)):
+    if not puts_numbered(given):
         return lambda origin: messages.Transaction(origin, given)
     kinds = set(map(type, given))
-    check(If not in kinds, "a transaction with an Append cannot have an If; use a Require")
-    check(PutSequential not in kinds, "a transaction with an Append cannot have a PutSequential; use Append for both")
-    sent = [PutSequential(*operation) if isinstance(operation, Append) else operation for operation in given]
+    check(If not in kinds, "a transaction with a PutNumbered cannot have an If; use a Require")
+    check(PutSequential not in kinds, "a transaction with a PutNumbered cannot have a PutSequential; use PutNumbered for both")
+    sent = [PutSequential(*operation) if isinstance(operation, PutNumbered) else operation for operation in given]
     return lambda origin: messages.Append(origin, sent)
 
 
-def positions_of(prefix: Text, done: TransactionDone) -> range:
+def numbers_of(prefix: Text, done: TransactionDone) -> range:
     result = done.results[0] if done.results else None
-    first = record_position(prefix, result.key) if isinstance(result, Created) else None
+    first = key_number(prefix, result.key) if isinstance(result, Created) else None
     if first is None:
-        raise HoldfastError(f"protocol error: an append returned {result!r} instead of a record's key", Code.INTERNAL, Certainty.DONE)
+        raise HoldfastError(f"protocol error: a numbered put returned {result!r} instead of its key", Code.INTERNAL, Certainty.DONE)
     return range(first, first + len(done.results))
 
 

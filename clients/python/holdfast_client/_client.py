@@ -25,7 +25,6 @@ from ._handles import (
     LockHandle,
     OptimisticTxnHandle,
     PipelineHandle,
-    RecordsHandle,
     SessionHandle,
     WatcherHandle,
     encode_ttl,
@@ -39,7 +38,6 @@ from ._logs import LogState, list_logs
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState, Snapshot, get_many
-from ._records import RecordStream, trim_records
 from ._sessions import SessionState, State
 from ._threads import Runner
 from ._transactions import Operation
@@ -57,7 +55,6 @@ from ._types import (
     Keys,
     Order,
     RangeItem,
-    Record,
 )
 from ._watches import WatchStream
 
@@ -119,37 +116,6 @@ class Watcher(WatcherHandle, Items[Event]):
         """Cancels the watch. Another thread or task may call this while one is waiting for events.
 
         Iteration stops after the events already received, and `next` raises `HoldfastError`.
-        """
-        return self._runner.run(immediately(self._state.close))
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.close()
-
-
-class Records(RecordsHandle, Items[Record]):
-    """A blocking iterator over the stored and the future records of a prefix, returned by `Client.records`.
-
-    Records arrive once each and in order, across reconnects and leader changes, unless they are deleted before they are
-    read. A reader that falls behind the history reads the stored records again, so it never raises `Compacted`.
-
-    Iteration raises `Unavailable` if the cluster is unreachable; iterate again to resume without losing records.
-    """
-
-    def next(self, *, timeout: float | None = None) -> list[Record]:
-        """Returns the next stored records, or waits up to `timeout` seconds (default: forever) for new ones.
-
-        An empty list means that the timeout expired. Raises `Unavailable` if the cluster is unreachable, and
-        `HoldfastError` if the reader is closed.
-        """
-        return self._runner.run(self._state.next(timeout))
-
-    def close(self) -> None:
-        """Stops following new records. Another thread or task may call this while one is waiting for records.
-
-        Iteration stops after the records already received, and `next` raises `HoldfastError`.
         """
         return self._runner.run(immediately(self._state.close))
 
@@ -371,9 +337,9 @@ class Writer(Handle[Writes]):
     def transaction(self, operations: Sequence[Operation], *, timeout: float | None = None) -> TransactionDone:
         """Applies a list of operations atomically, at one revision. Returns the revision and one result per operation.
 
-        The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `PutSequential`, `Append` and `Advance`. A
+        The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `PutSequential`, `PutNumbered` and `Advance`. A
         transaction has at most 30,000 operations, and its total size is limited like one value (1 MiB by default). One
-        that combines `Append` with `If` or `PutSequential` raises `HoldfastError` without being sent.
+        that combines `PutNumbered` with `If` or `PutSequential` raises `HoldfastError` without being sent.
 
         An aborted transaction changes nothing. It raises `ConditionFailed` or `NotHolder` for a `Require`,
         `NotACounter` for an `Add`, and `TokenPassed` for an `Advance`.
@@ -383,39 +349,29 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.transaction(operations, timeout))
 
-    def append(self, prefix: Text, value: Text, *, ttl: float | None = None, timeout: float | None = None) -> int:
-        """Appends a record to `prefix`, and returns its position. In a `Session`, the record is appended exactly once.
+    def put_numbered(self, prefix: Text, value: Text, *, ttl: float | None = None, timeout: float | None = None) -> int:
+        """Creates the next numbered key of `prefix`, and returns its number. In a `Session`, the key is created exactly once.
 
-        Positions rise in commit order, also across leader elections and restores, and have gaps. The record is an
-        ordinary key, `record_key(prefix, position)`. With a `ttl` (1 s to 10 years), it expires after that many seconds.
+        Numbers rise in commit order, also across leader elections and restores, and have gaps. The key is an ordinary
+        key, `numbered_key(prefix, number)`. With a `ttl` (1 s to 10 years), it expires after that many seconds. For a
+        stream of messages, use a `Log`.
 
-        Until every member runs release 0.1.5 or later, raises `HoldfastError` with the code `UNSUPPORTED_VERSION` or
-        `UPGRADE_PENDING`. Raises `ConditionFailed` if a put has created a record of this prefix at a later position.
+        Raises `ConditionFailed` if a put has created a key of this prefix with a higher number.
 
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
-        return self._runner.run(self._state.append(prefix, value, timeout, encode_ttl(ttl)))
+        return self._runner.run(self._state.put_numbered(prefix, value, timeout, encode_ttl(ttl)))
 
-    def append_batch(self, prefix: Text, values: Iterable[Text], *, ttl: float | None = None, timeout: float | None = None) -> range:
-        """Appends all `values` or none, like `append`, and returns their consecutive positions.
+    def put_numbered_batch(self, prefix: Text, values: Iterable[Text], *, ttl: float | None = None, timeout: float | None = None) -> range:
+        """Stores all `values` or none, like `put_numbered`, and returns their consecutive numbers.
 
         The batch has at least one value, and the size limit of a transaction.
 
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
-        return self._runner.run(self._state.append_batch(prefix, values, timeout, encode_ttl(ttl)))
-
-    def trim_records(self, prefix: Text, before: int, *, timeout: float | None = None) -> int:
-        """Deletes the records of `prefix` below the position `before`, oldest first, and returns their number.
-
-        Unlike a range delete, it keeps other keys, such as the records of `account-10` when it trims `account-1`. It sends several
-        transactions, so after an exception some records may be deleted. Call it again to delete the rest.
-
-        `timeout` is in seconds per request (default: the client's timeout).
-        """
-        return self._runner.run(trim_records(self._runner.core, self._state, prefix, before, timeout))
+        return self._runner.run(self._state.put_numbered_batch(prefix, values, timeout, encode_ttl(ttl)))
 
     def log(self, name: Text) -> Log:
         """Returns the `Log` with this name, without sending a request. The log of a `Session` appends exactly once.
@@ -555,7 +511,6 @@ class Client(ClientHandle, Writer):
     _runner_class = Runner
     _session = Session
     _watcher = Watcher
-    _records = Records
     _items: type[Items[Any]] = Items
 
     def get(
@@ -664,15 +619,6 @@ class Client(ClientHandle, Writer):
         """
         stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, None, EventKind.ANY, False, False, False))
         return self._watcher(self._runner, stream.mirror())
-
-    def records(self, prefix: Text, first: int = 0, *, timeout: float | None = None) -> Records:
-        """Returns a `Records` iterator, which reads the stored records of `prefix` from position `first` on, then follows new ones.
-
-        It needs the permissions to read and to watch the records. The first request is sent when the iterator is read;
-        `timeout` is the time in seconds (default: the client's timeout) after which a read raises `Unavailable` if the
-        cluster is unreachable.
-        """
-        return self._records(self._runner, RecordStream(self._runner.core, timeout, prefix, first))
 
     def logs(self, names: Keys = ALL_NAMES, *, timeout: float | None = None) -> list[LogStatus]:
         """Returns the status of each log whose name is in a range (default: all logs), sorted by name.

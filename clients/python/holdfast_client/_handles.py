@@ -21,10 +21,9 @@ from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState
 from ._platform import CLIENT_NAME, Endpoints, endpoints_of, now
 from ._producers import Batch, ProducerState
-from ._records import RecordStream
 from ._sessions import Listener, SessionState, State
 from ._transactions import Operation
-from ._types import ChangePosition, Event, Keys, Record, lasting
+from ._types import ChangePosition, Event, Keys, lasting
 from ._watches import WatchStream
 from .errors import HoldfastError
 
@@ -125,22 +124,6 @@ class WatcherHandle(ItemsHandle[Event]):
         return upto
 
 
-class RecordsHandle(ItemsHandle[Record]):
-    """The properties of a record reader."""
-
-    _state: RecordStream
-
-    def __init__(self, runner: Any, state: RecordStream) -> None:
-        super().__init__(runner, state)
-        # Cancel the watch when the application drops the reader without closing it.
-        weakref.finalize(self, state.close).atexit = False
-
-    @property
-    def position(self) -> int:
-        """The position after the records that were consumed. Pass it as `first` to `Client.records` to resume, in any process."""
-        return self._state.position
-
-
 class LogHandle(Handle[LogState]):
     """The properties of a log."""
 
@@ -208,12 +191,12 @@ class OptimisticTxnHandle(Handle[OptimisticTxnState]):
         """Buffers the deletion of a key until `commit`. The key does not have to exist."""
         self._state.write(key, None)
 
-    def append(self, prefix: Text, value: Text, *, ttl: float | None = None) -> None:
-        """Buffers a record until `commit`, which appends it like `Client.append`. The transaction's reads do not see it.
+    def put_numbered(self, prefix: Text, value: Text, *, ttl: float | None = None) -> None:
+        """Buffers a numbered key until `commit`, which creates it like `Client.put_numbered`. The transaction's reads do not see it.
 
-        A commit with a record is not resent after `OutcomeUnknown`, because that could append the record twice.
+        Such a commit is not resent after `OutcomeUnknown`, because that could store the value under two numbers.
         """
-        self._state.append(prefix, value, encode_ttl(ttl))
+        self._state.put_numbered(prefix, value, encode_ttl(ttl))
 
 
 class PipelineHandle(Handle[PipelineState]):
@@ -250,9 +233,9 @@ class PipelineHandle(Handle[PipelineState]):
         self._state.add(key, amount)
         return self
 
-    def append(self, prefix: Text, value: Text, *, ttl: float | None = None) -> Self:
-        """Adds the append of a record. Its result is the position, which need not follow the order of the calls."""
-        self._state.append(prefix, value, encode_ttl(ttl))
+    def put_numbered(self, prefix: Text, value: Text, *, ttl: float | None = None) -> Self:
+        """Adds the put of a numbered key. Its result is the number, which need not follow the order of the calls."""
+        self._state.put_numbered(prefix, value, encode_ttl(ttl))
         return self
 
     def transaction(self, operations: Sequence[Operation]) -> Self:

@@ -9,14 +9,14 @@ from typing import Any, NamedTuple, cast
 
 from . import _messages as messages
 from ._batches import Part
-from ._calls import Expected, Writes, delete_builder, expect_of, positions_of, transaction_builder
+from ._calls import Expected, Writes, delete_builder, expect_of, numbers_of, transaction_builder
 from ._codec import Text, to_bytes
 from ._core import Core
 from ._frames import Body, encode_body
 from ._layouts import new_record
 from ._messages import NO_SESSION, Certainty, Error
 from ._steps import Flow
-from ._transactions import Add, Append, Operation, Put
+from ._transactions import Add, Operation, Put, PutNumbered
 from ._types import Consistency, Item, KeyRange, Keys
 from .errors import Code, Compacted, HoldfastError, PipelineFailed, error_of
 
@@ -75,10 +75,10 @@ class PipelineState:
     def add(self, key: Text, amount: int) -> None:
         self._add(messages.Transaction(NO_SESSION, [Add(key, amount)]), ADDED)
 
-    def append(self, prefix: Text, value: Text, life: int) -> None:
+    def put_numbered(self, prefix: Text, value: Text, life: int) -> None:
         stem = to_bytes(prefix)
-        reply = Reply(messages.TransactionDone, lambda done: positions_of(stem, done).start)
-        self._add(transaction_builder([Append(stem, value, life)])(NO_SESSION), reply)
+        reply = Reply(messages.TransactionDone, lambda done: numbers_of(stem, done).start)
+        self._add(transaction_builder([PutNumbered(stem, value, life)])(NO_SESSION), reply)
 
     def transaction(self, operations: Sequence[Operation]) -> None:
         self._add(transaction_builder(operations)(NO_SESSION), COMMITTED)

@@ -1,6 +1,6 @@
 """The operations, conditions and results of transactions.
 
-A type's position in its union is its tag in the protocol. `Append` has no tag: it is sent as a `PutSequential` in an append request.
+A type's position in its union is its tag in the protocol. `PutNumbered` has no tag: it is sent as a `PutSequential` in an `Append` request.
 """
 
 from __future__ import annotations
@@ -275,7 +275,7 @@ class PutSequential(NamedTuple):
     """A transaction operation that creates a key from `prefix` and the 20-digit revision. Its result is `Created`.
 
     A transaction can create one such key per prefix, with a value of at most 64 bytes. `life` is 0 for a permanent key,
-    `lasting(seconds)` for a key with a TTL, or a session's `id` for an ephemeral key. `Append` has neither limit.
+    `lasting(seconds)` for a key with a TTL, or a session's `id` for an ephemeral key. `PutNumbered` has neither limit.
     """
 
     prefix: Text
@@ -294,11 +294,11 @@ class Advance(NamedTuple):
     token: u64
 
 
-class Append(NamedTuple):
-    """A transaction operation that appends a record to `prefix`, like `Client.append`. Its result is `Created`.
+class PutNumbered(NamedTuple):
+    """A transaction operation that creates the next numbered key of `prefix`, like `Client.put_numbered`. Its result is `Created`.
 
-    The records of one transaction get consecutive positions. The transaction cannot have an `If` or a `PutSequential`.
-    `life` is 0 for a permanent record, `lasting(seconds)` for a record with a TTL, or a session's `id` for an ephemeral record.
+    The keys of one transaction get consecutive numbers. The transaction cannot have an `If` or a `PutSequential`.
+    `life` is 0 for a permanent key, `lasting(seconds)` for a key with a TTL, or a session's `id` for an ephemeral key.
     """
 
     prefix: Text
@@ -306,7 +306,7 @@ class Append(NamedTuple):
     life: u64 = 0
 
 
-Operation = If | Require | Put | Delete | Add | Read | PutSequential | Advance | Append
+Operation = If | Require | Put | Delete | Add | Read | PutSequential | Advance | PutNumbered
 
 
 def flatten(operations: Iterable[Operation]) -> Iterator[Operation]:
@@ -326,11 +326,9 @@ def compares_counter(operations: Iterable[Operation]) -> bool:
     return False
 
 
-def appends(operation: Operation) -> bool:
-    """Whether a transaction operation is an `Append`, or has one in a branch."""
-    if isinstance(operation, If):
-        return any(map(appends, (*operation.then, *operation.otherwise)))
-    return isinstance(operation, Append)
+def puts_numbered(operations: Iterable[Operation]) -> bool:
+    """Whether one of the operations is a `PutNumbered`, or has one in a branch."""
+    return any(isinstance(operation, PutNumbered) for operation in flatten(operations))
 
 
 def stores(operation: Operation) -> bool:
@@ -374,7 +372,7 @@ class Found(NamedTuple):
 
 
 class Created(NamedTuple):
-    """The result of a `PutSequential` or `Append` operation: the new key. `record_position` extracts a record's position."""
+    """The result of a `PutSequential` or `PutNumbered` operation: the new key. `key_number` extracts its number."""
 
     key: bytes
 

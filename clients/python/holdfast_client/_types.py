@@ -1,4 +1,4 @@
-"""Public data types: keys, ranges, read options, items, events, records and change feed positions."""
+"""Public data types: keys, ranges, read options, items, events, numbered keys and change feed positions."""
 
 from __future__ import annotations
 
@@ -195,37 +195,25 @@ class ConsumerOffset(NamedTuple):
     revision: u64
 
 
-class Record(NamedTuple):
-    """A value that was appended to a prefix, delivered by `Client.records`."""
-
-    position: int
-    """The position that the cluster has assigned."""
-    key: bytes
-    """The prefix, followed by the position as 20 digits."""
-    value: bytes
-    revision: int
-    """The revision of the append, or of a later put to the record's key."""
+NUMBER_DIGITS = 20
+NUMBER_MAX = 2**64 - 1
 
 
-POSITION_DIGITS = 20
-POSITION_MAX = 2**64 - 1
+def numbered_key(prefix: Text, number: int) -> bytes:
+    """Returns the prefix followed by `number` as 20 digits. Raises `ValueError` unless 0 <= number < 2**64."""
+    if not 0 <= number <= NUMBER_MAX:
+        raise ValueError(f"a key's number must be between 0 and {NUMBER_MAX}, not {number}")
+    return to_bytes(prefix) + f"{number:0{NUMBER_DIGITS}d}".encode()
 
 
-def record_key(prefix: Text, position: int) -> bytes:
-    """Returns the key of the record at `position`: the prefix and 20 digits. Raises `ValueError` unless 0 <= position < 2**64."""
-    if not 0 <= position <= POSITION_MAX:
-        raise ValueError(f"a position must be between 0 and {POSITION_MAX}, not {position}")
-    return to_bytes(prefix) + f"{position:0{POSITION_DIGITS}d}".encode()
-
-
-def record_position(prefix: Text, key: Text) -> int | None:
-    """Returns the position of the record with this key, or `None` if the key is not a record of `prefix`."""
+def key_number(prefix: Text, key: Text) -> int | None:
+    """Returns the number in `key`, or `None` if it is not a numbered key of `prefix`."""
     prefix, key = to_bytes(prefix), to_bytes(key)
     digits = key[len(prefix) :]
-    if not key.startswith(prefix) or len(digits) != POSITION_DIGITS or not digits.isdigit():
+    if not key.startswith(prefix) or len(digits) != NUMBER_DIGITS or not digits.isdigit():
         return None
-    position = int(digits)
-    return position if position <= POSITION_MAX else None
+    number = int(digits)
+    return number if number <= NUMBER_MAX else None
 
 
 Items = Sequence[RangeItem]

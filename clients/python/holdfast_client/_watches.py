@@ -119,15 +119,11 @@ class WatchStream(Stream[Event]):
         if self._progress_target is not None and not self.ready:
             yield from self._catch_up(self._progress_target, self._core.until(self._timeout))
         else:
-            yield from self.wait_for_events(until)
+            yield from self._wait(until)
+            if not self.ready and not self._closed.was_notified:
+                yield from self._refresh()
         self._check_open()
         return self._take_all()
-
-    def wait_for_events(self, until: float) -> Flow[None]:
-        """Waits until events are ready or the watch is closed. At the deadline, asks a node whether there really are none."""
-        yield from self._wait(until)
-        if not self.ready and not self._closed.was_notified:
-            yield from self._refresh()
 
     def request_progress(self, timeout: float | None) -> Flow[int]:
         """Returns the cluster's current revision (linearizable). Also fetches the events up to that revision, if the buffer has room."""

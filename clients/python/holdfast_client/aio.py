@@ -1,8 +1,7 @@
 """The asyncio client: `Client` has the same methods as `holdfast_client.Client`.
 
 Await the methods that send a request, and use `async for` and `async with`. The methods `range`, `history`, `locks`,
-`observe`, `mirror`, `records`, `log`, `reader`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not
-awaited.
+`observe`, `mirror`, `log`, `reader`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not awaited.
 
 Tasks share the connections to a node. Cancelling a call does not affect other calls. A cancelled write is discarded if it
 was not sent yet, and may otherwise still take effect. A cancelled acquire is withdrawn, and iterators keep their progress.
@@ -33,7 +32,6 @@ from ._handles import (
     PipelineHandle,
     ProducerHandle,
     ReceiptHandle,
-    RecordsHandle,
     SessionHandle,
     WatcherHandle,
     keep_original_error,
@@ -43,7 +41,7 @@ from ._log_readers import ReaderState
 from ._log_types import Message
 from ._messages import LockStatus
 from ._tasks import Runner
-from ._types import Event, KeyChange, RangeItem, Record
+from ._types import Event, KeyChange, RangeItem
 
 if TYPE_CHECKING:
 
@@ -123,25 +121,6 @@ class Watcher(WatcherHandle, Items[Event]):
     next = _awaited(threads.Watcher.next)
     request_progress = _awaited(threads.Watcher.request_progress)
     close = _awaited(threads.Watcher.close, is_cleanup=True)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        await self.close()
-
-
-class Records(RecordsHandle, Items[Record]):
-    """An asynchronous iterator over the stored and the future records of a prefix, returned by `Client.records`.
-
-    Records arrive once each and in order, across reconnects and leader changes, unless they are deleted before they are
-    read. A reader that falls behind the history reads the stored records again, so it never raises `Compacted`.
-
-    Iteration raises `Unavailable` if the cluster is unreachable; iterate again to resume without losing records.
-    """
-
-    next = _awaited(threads.Records.next)
-    close = _awaited(threads.Records.close, is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         return self
@@ -389,9 +368,8 @@ class Writer(Handle[Writes]):
     delete = _awaited(threads.Writer.delete)
     compare_and_set = _awaited(threads.Writer.compare_and_set)
     transaction = _awaited(threads.Writer.transaction)
-    append = _awaited(threads.Writer.append)
-    append_batch = _awaited(threads.Writer.append_batch)
-    trim_records = _awaited(threads.Writer.trim_records)
+    put_numbered = _awaited(threads.Writer.put_numbered)
+    put_numbered_batch = _awaited(threads.Writer.put_numbered_batch)
     log = _returning(threads.Writer.log, Log)
     add = _awaited(threads.Writer.add)
     fence_advance = _awaited(threads.Writer.fence_advance)
@@ -444,7 +422,6 @@ class Client(ClientHandle, Writer):
     _runner_class = Runner
     _session = Session
     _watcher = Watcher
-    _records = Records
     _items = Items
 
     get = _awaited(threads.Client.get)
@@ -460,7 +437,6 @@ class Client(ClientHandle, Writer):
     observe = _returning(threads.Client.observe, Items[Leader | None])
     watch = _awaited(threads.Client.watch, Watcher)
     mirror = _returning(threads.Client.mirror, Watcher)
-    records = _returning(threads.Client.records, Records)
     logs = _awaited(threads.Client.logs)
     commit_offset = _awaited(threads.Client.commit_offset)
     readers = _awaited(threads.Client.readers)

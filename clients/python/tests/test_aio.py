@@ -65,6 +65,6 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
     def test_both_clients_have_the_same_methods(self) -> None:
         logs = ("Consumer", "Log", "LogReader", "Producer", "Receipt")
-        for name in ("Client", "Items", "Leadership", "Lock", "OptimisticTxn", "Pipeline", "Records", "Session", *logs):
+        for name in ("Client", "Items", "Leadership", "Lock", "OptimisticTxn", "Pipeline", "Session", *logs):
             threads, tasks = ({method for method in dir(getattr(module, name)) if method[0] != "_"} for module in (holdfast_client, aio))
             self.assertEqual(threads, tasks)

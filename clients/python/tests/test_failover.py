@@ -14,7 +14,7 @@ from support import (
     kill_leader,
 )
 
-from holdfast_client import KeyRange, OutcomeUnknown, Put, State, aio
+from holdfast_client import KeyRange, OutcomeUnknown, Put, State, aio, key_number
 
 WRITERS = 4
 WRITES = 20
@@ -66,24 +66,22 @@ class Failover(ClusterTest):
             total = self.client.get("sum")
             self.assertEqual(total and total.value, b"%d" % (WRITERS * WRITES))
 
-    def test_session_appends_apply_once_and_a_reader_sees_them_in_order(self) -> None:
-        appended: dict[int, bytes] = {}
-        with self.client.session(ttl=TIMEOUT) as session, self.client.records("log/") as records:
-            first = session.append("log/", "first")
-            self.assertEqual(next(records).position, first)
-            # The second record arrives through the watch, which is therefore open when the leader dies.
-            second = session.append("log/", "second")
-            self.assertEqual(next(records).position, second)
+    def test_numbered_puts_in_a_session_apply_once_and_a_watcher_sees_them_in_order(self) -> None:
+        stored: dict[int, bytes] = {}
+        with self.client.session(ttl=TIMEOUT) as session, self.client.watch(KeyRange.prefix("log/")) as watcher:
+            # After its first event, the watch is open when the leader dies.
+            first = session.put_numbered("log/", "first")
+            self.assertEqual(key_number("log/", next(watcher).key), first)
 
             def write(name: str) -> None:
-                appended[session.append("log/", name)] = name.encode()
+                stored[session.put_numbered("log/", name)] = name.encode()
 
             self.write_while(self.kill_leader, write)
-            self.assertEqual(len(appended), WRITERS * WRITES)
-            appended[session.append("log/", "last")] = b"last"
-            read = [next(records) for _ in appended]
-        self.assertEqual([(record.position, record.value) for record in read], sorted(appended.items()))
-        self.assertEqual([record.revision for record in read], sorted({record.revision for record in read}))
+            self.assertEqual(len(stored), WRITERS * WRITES)
+            stored[session.put_numbered("log/", "last")] = b"last"
+            events = [next(watcher) for _ in stored]
+        self.assertEqual([(key_number("log/", event.key), event.item and event.item.value) for event in events], sorted(stored.items()))
+        self.assertEqual([event.revision for event in events], sorted({event.revision for event in events}))
 
     def test_writes_without_a_session_report_their_certainty(self) -> None:
         for leader_ends in (self.kill_leader, self.stop_leader):

@@ -306,11 +306,11 @@ class Golden(unittest.TestCase):
                 (frame,) = FrameReader(len(golden)).receive(golden)
                 self.assertEqual((frame.request_id, type(frame.message), frame.message), (REQUEST_ID, type(message), message))
 
-    def test_transaction_with_an_append_is_sent_as_the_golden_append(self) -> None:
+    def test_transaction_with_a_numbered_put_is_sent_as_the_golden_append(self) -> None:
         operations: list[t.Operation] = [
             t.Require(t.holds("orders", 7)),
-            t.Append("orders/", "paid"),
-            t.Append("orders/", "sent", y.lasting(60)),
+            t.PutNumbered("orders/", "paid"),
+            t.PutNumbered("orders/", "sent", y.lasting(60)),
         ]
         frame = encode_frame(REQUEST_ID, encode_body(transaction_builder(operations)(ORIGIN)))
         self.assertEqual(frame.hex(), (GOLDEN / "append.bin").read_bytes().hex())

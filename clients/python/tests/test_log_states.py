@@ -25,10 +25,8 @@ from holdfast_client._log_types import (
 from holdfast_client._logs import LogState, list_logs
 from holdfast_client._optimistic import OptimisticTxnState
 from holdfast_client._producers import BATCH_BYTES, BATCHES_MAX, TIMEOUT_SECONDS, WINDOW, Batch, ProducerState
-from holdfast_client._records import trim_records
 from holdfast_client._steps import Flow
-from holdfast_client._transactions import DeletedCount
-from holdfast_client._types import Item, KeyRange, RangeItem, record_key
+from holdfast_client._types import KeyRange
 
 FENCED = m.Error(Code.FENCED, Certainty.NOT_DONE, "fenced")
 FULL = m.Error(Code.RESOURCE_EXHAUSTED, Certainty.NOT_DONE, "the disk is full")
@@ -244,15 +242,8 @@ class Requests(Scripted):
         producers = self.script.play(LogState(self.core, Writes(self.core), "log").producers(None), pages)
         self.assertEqual((producers, self.script.messages()[1].names.start), ([(b"a", 3), (b"b", 3)], b"a\0"))
 
-    def test_draft_with_a_record_is_not_resent_after_a_lost_reply(self) -> None:
+    def test_draft_with_a_numbered_key_is_not_resent_after_a_lost_reply(self) -> None:
         draft = OptimisticTxnState(self.core, Writes(self.core), None)
-        draft.append("log/", "a", 0)
+        draft.put_numbered("log/", "a", 0)
         self.assertRaises(OutcomeUnknown, self.script.play, draft.commit(), [BROKEN])
         self.assertRaisesRegex(OutcomeUnknown, "twice", self.script.play, draft.commit(), [])
-
-    def test_trim_records_splits_a_transaction_that_is_too_large(self) -> None:
-        items = [RangeItem(record_key("log/", position), Item(1, 1, 1, 0, b"")) for position in (1, 2, 3)]
-        deleted, too_large = m.TransactionDone(9, [DeletedCount(1)]), m.Error(Code.TOO_LARGE, Certainty.NOT_DONE, "too large")
-        responses = [m.RangePage(8, True, items[:2]), too_large, deleted, deleted, m.RangePage(9, False, items[2:]), deleted]
-        self.assertEqual(self.script.play(trim_records(self.core, Writes(self.core), "log/", 4, None), responses), 3)
-        self.assertEqual(self.script.messages()[4].keys.start, items[1].key + b"\0")

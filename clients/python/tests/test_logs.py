@@ -24,7 +24,6 @@ from support import (
 
 from holdfast_client import (
     Add,
-    Append,
     Code,
     ConditionFailed,
     Fenced,
@@ -37,12 +36,12 @@ from holdfast_client import (
     NotHolder,
     OutcomeUnknown,
     Put,
+    PutNumbered,
     Read,
     Require,
     aio,
     exists,
     holds,
-    record_key,
 )
 
 
@@ -134,7 +133,7 @@ class Appends(LogTest):
     def test_invalid_arguments_change_nothing(self) -> None:
         self.assertRaisesRegex(TypeError, "list of messages", self.log.append_batch, "abc")
         self.assertRaisesRegex(HoldfastError, "at least one message", self.log.append_batch, [])
-        for operation in (Read("key"), Append("log/", "a")):
+        for operation in (Read("key"), PutNumbered("log/", "a")):
             self.assertRaisesRegex(HoldfastError, "but not", self.log.append, "a", operations=[operation])
         self.assertRaisesRegex(HoldfastError, "invalid log name", self.client.log("").append, "a")
         self.assertRaisesRegex(HoldfastError, "age must be", self.log.retain, age=0)
@@ -296,7 +295,7 @@ class Readers(LogTest):
 
 class Consumers(LogTest):
     def test_backlog_is_delivered_in_parts_that_fit_a_commit(self) -> None:
-        # A reader of records returned its whole backlog, whose results exceeded the size of a transaction.
+        # The results of the whole backlog would exceed the size of a transaction.
         values = numbered(10_000, 300)
         with self.log.producer() as producer:
             for value in values:
@@ -369,32 +368,6 @@ class Consumers(LogTest):
         self.assertEqual(self.status().consumers, ())
 
 
-class Records(ClusterTest):
-    def test_trim_records_keeps_the_records_of_longer_prefixes(self) -> None:
-        # A range delete of the first records of `account-1` also deleted all of `account-10`.
-        positions = self.client.append_batch("account-1", numbered(5000))
-        self.client.append_batch("account-10", numbered(5))
-        self.client.put(record_key("account-1", positions[0]) + b"/note", "kept")
-        self.assertEqual(self.client.trim_records("account-1", 0), 0)
-        self.assertEqual(self.client.trim_records("account-1", positions[-1]), 4999)
-        self.assertEqual(self.client.count(KeyRange.all()), 7)
-        self.assertEqual(next(self.client.records("account-1")).position, positions[-1])
-
-    def test_drafts_and_pipelines_append_after_the_last_record(self) -> None:
-        self.client.append_batch("log/", ["a", "b"])
-        draft = self.client.draft()
-        draft.get("key")
-        draft.append("log/", "conflicting")
-        self.client.put("key", "changed")
-        self.assertFalse(draft.commit())
-        draft.append("log/", "c")
-        self.assertTrue(draft.commit())
-        with self.client.session(ttl=TIMEOUT) as session:
-            (position,) = session.pipeline().append("log/", "d").run()
-        records = self.client.records("log/").next()
-        self.assertEqual(([record.value for record in records], records[-1].position), ([b"a", b"b", b"c", b"d"], position))
-
-
 class Tasks(AsyncClusterTest):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
@@ -402,7 +375,7 @@ class Tasks(AsyncClusterTest):
         self.addAsyncCleanup(self.log.delete)
 
     async def test_gathered_sends_keep_their_order(self) -> None:
-        # Gathered appends of records were stored out of order. These messages exceed the producer's queue, so most calls wait.
+        # These messages exceed the producer's queue, so most calls wait.
         values = numbered(5000, 1500)
         async with await self.log.producer() as producer:
             receipts = await asyncio.gather(*map(producer.send, values))

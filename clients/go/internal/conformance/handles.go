@@ -39,15 +39,6 @@ func (d *driver) onClient(ctx context.Context, client *holdfast.Client, r reques
 			}
 			return string(leader.Value), nil
 		}
-	case "append":
-		return client.Append(ctx, *r.Prefix, r.value())
-	case "records":
-		var values []string
-		for record, err := range client.Follow(ctx, *r.Prefix, 0) {
-			if values = append(values, string(record.Value)); err != nil || len(values) == r.Count {
-				return values, err
-			}
-		}
 	case "watch":
 		var options []holdfast.WatchOption
 		if r.After != nil {
@@ -144,8 +135,6 @@ func onDraft(ctx context.Context, draft *holdfast.Draft, r request) (any, error)
 	case "delete":
 		draft.Delete(r.Key)
 		return nil, nil
-	case "append":
-		draft.Append(*r.Prefix, r.value())
 		return nil, nil
 	case "commit":
 		return draft.Commit(ctx)

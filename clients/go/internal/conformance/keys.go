@@ -54,8 +54,8 @@ func (d *driver) onKV(ctx context.Context, kv holdfast.KV, r request) (any, erro
 			names = append(names, log.Name)
 		}
 		return names, err
-	case "trim_records":
-		return kv.TrimRecords(ctx, *r.Prefix, r.Before)
+	case "put_numbered":
+		return kv.PutNumbered(ctx, *r.Prefix, r.value())
 	case "pipeline":
 		return d.pipeline(ctx, kv, r)
 	case "burst":

@@ -43,7 +43,7 @@ type request struct {
 	After           *uint64
 	TTL, Seconds    seconds
 	Wait            *seconds
-	Limit, Count    int
+	Limit           int
 	Times           *int
 
 	Ephemeral, Stale, Shared bool

@@ -9,7 +9,6 @@ import (
 	"holdfast.invalid/holdfast"
 )
 
-// Concurrent appends of records were stored out of order after a failover.
 func TestLogKeepsItsOrderThroughFailovers(t *testing.T) {
 	const count, format = 60_000, "%200d"
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
