@@ -11,7 +11,8 @@ from enum import IntEnum
 from typing import Annotated, Literal, NamedTuple
 
 from ._codec import Codec, Text, list_of, one_of, record_of, u32, u64
-from ._types import POSITION_MAX
+
+POSITION_MAX = 2**64 - 1
 
 
 class Message(NamedTuple):

@@ -135,7 +135,6 @@ func onDraft(ctx context.Context, draft *holdfast.Draft, r request) (any, error)
 	case "delete":
 		draft.Delete(r.Key)
 		return nil, nil
-		return nil, nil
 	case "commit":
 		return draft.Commit(ctx)
 	}
