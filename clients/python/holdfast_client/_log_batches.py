@@ -16,8 +16,7 @@ from collections.abc import Sequence
 
 from ._codec import Malformed
 from ._layouts import new_record
-from ._log_types import Message, StoredBatch
-from ._types import POSITION_MAX
+from ._log_types import POSITION_MAX, Message, StoredBatch
 
 PREAMBLE = b"\x01\x00"
 HEADER_BYTES_MAX = 10

@@ -11,6 +11,7 @@ from ._codec import Text, to_bytes
 from ._core import Core, then
 from ._log_batches import encode_batch
 from ._log_types import (
+    POSITION_MAX,
     AppendBatch,
     AtEnd,
     AtPosition,
@@ -28,7 +29,7 @@ from ._log_types import (
 from ._messages import LogDescriptions, LogList, LogPage, LogProducerList, LogProducers, LogRead, LogStatuses, LogWrite, LogWritten
 from ._steps import Flow
 from ._transactions import Add, Advance, Delete, Operation, Put, Require
-from ._types import POSITION_MAX, KeyRange, Keys, range_of
+from ._types import KeyRange, Keys, range_of
 from .errors import check
 
 
