@@ -53,6 +53,7 @@ REPLIES = {
 }
 WELCOME_REPLY = 0x81
 ERROR_REPLY = 0xFF
+UNSUPPORTED_VERSION = 102
 PROGRESS_BYTES = HEADER.size + 21
 """The length of an `events` frame that reports only progress."""
 BATCH_OFFSET = HEADER.size + 49
@@ -294,6 +295,9 @@ class Proxy:
                 connection.streams.discard(stream)
                 connection.unanswered.pop(stream, None)
             elif name == "hello" and self.version_max:
+                if refusal := _refuse_version(frame, self.version_max):
+                    connection.client.write(refusal)
+                    return
                 data = _limit_version(data, self.version_max)
             connection.unanswered[frame.request_id] = Request(name, time.monotonic(), opens_stream)
             node.write(data)
@@ -342,6 +346,17 @@ def _log_read_waits(request: bytes) -> bool:
     start = HEADER.size + 4 + struct.unpack_from("<I", request, HEADER.size)[0] + 8
     has_number = request[start] in (1, 2)
     return bool(request[start + (9 if has_number else 1)])
+
+
+def _refuse_version(hello: Frame, limit: int) -> bytes | None:
+    """The error of a node whose highest protocol version is `limit`, if a client's handshake message offers only later ones."""
+    lowest, highest = struct.unpack_from("<HH", hello.data, HEADER.size)
+    if lowest <= limit:
+        return None
+    message = f"the client speaks protocol versions {lowest} to {highest}, but this server speaks 1 to {limit}".encode()
+    # The certainty is "not done", and there is neither a leader nor a retry delay.
+    body = struct.pack("<HBI", UNSUPPORTED_VERSION, 0, len(message)) + message + bytes(2)
+    return with_checksum(HEADER.pack(hello.data[:4], 0, len(body), ERROR_REPLY, 0, 0, hello.request_id) + body)
 
 
 def _limit_version(hello: bytes, limit: int) -> bytes:

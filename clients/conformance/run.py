@@ -31,8 +31,6 @@ PRIVATE_RUNS_MAX = 4
 STALL_SECONDS = 0.3
 """After a pause this long, a correct client may give up a healthy connection or miss a deadline."""
 ATTEMPTS_MAX = 5
-STREAMS_VERSION = 4
-"""The first protocol version with watch streams."""
 
 
 class Suite:
@@ -47,7 +45,7 @@ class Suite:
         self._is_verbose = is_verbose
         self._leader: asyncio.Future[int] | None = None
         self._resolver = name_resolver(directory)
-        for kind in (["authority"], ["node", HOST]):
+        for kind in (["ca"], ["node", HOST]):
             subprocess.run([program, "cert", *kind, "--dir", directory], check=True, capture_output=True)
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._tls.load_cert_chain(directory / f"{HOST}.crt", directory / f"{HOST}.key")
@@ -57,7 +55,6 @@ class Suite:
         driver = await Driver.start(name, [*self._resolver, *command])
         features = {*driver.features, *(["names"] if self._resolver else [])}
         scenarios = [scenario for scenario in scenarios if set(scenario.get("requires", [])) <= features]
-        scenarios = [copy for scenario in scenarios for copy in for_each_version(scenario, driver.features)]
         scenarios += [congested(scenario) for scenario in scenarios if scenario.get("also_congested")]
         shared, private = asyncio.Semaphore(SHARED_RUNS_MAX), asyncio.Semaphore(PRIVATE_RUNS_MAX)
 
@@ -111,7 +108,6 @@ class Suite:
             if is_tls:
                 options["cacert"] = str(self._directory / "ca.crt")
             faulty, healthy = Proxy(cluster.addresses(), self._tls if is_tls else None), Proxy(cluster.addresses())
-            faulty.version_max = scenario.get("version")
             faulty.inflight_requests_max = scenario.get("inflight_requests_max")
             cleanup.callback(faulty.close)
             cleanup.callback(healthy.close)
@@ -162,16 +158,6 @@ def driver_commands(selected: list[str] | None) -> dict[str, list[str]]:
             build_go_driver()
         commands[name] = shlex.split(command) or known[name]
     return commands
-
-
-def for_each_version(scenario: Json, features: list[str]) -> list[Json]:
-    """One copy of a scenario for each protocol version that it lists, and that the driver supports."""
-    versions = scenario.get("versions")
-    if not versions:
-        return [scenario]
-    if "no_old_versions" in features:
-        return [scenario] if STREAMS_VERSION in versions else []
-    return [{**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in versions]
 
 
 def congested(scenario: Json) -> Json:

@@ -37,8 +37,8 @@ type operation struct {
 	effect  effect
 	// scope belongs to the client or to a session. When it ends, the call fails with its cause.
 	scope context.Context
-	// version is the lowest protocol version that has the request.
-	version uint16
+	// needsV11 is set if protocol version 10 lacks the request.
+	needsV11 bool
 
 	// largeReply is set if the reply may contain keys and values.
 	largeReply bool

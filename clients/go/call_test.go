@@ -234,16 +234,29 @@ func TestValueAboveTheLimitOfTheNodeIsReadable(t *testing.T) {
 	})
 }
 
+func TestNodeOlderThan016IsReportedWithTheRemedy(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.Hello, func(r fakeRequest) {
+			if !bytes.HasPrefix(r.body, []byte{10, 0, 11, 0}) {
+				t.Errorf("%q does not offer versions 10 to 11", r.body)
+			}
+			r.refuse(ErrUnsupportedVersion, 0)
+		})
+		_, err := n.client.Put(t.Context(), "key", nil)
+		wantError(t, err, ErrUnsupportedVersion, NotDone)
+		if want := "older than release 0.1.6, stop all nodes and upgrade them"; err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v; want %q", err, want)
+		}
+	})
+}
+
 func TestInvalidRequestIsNotSent(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
-		n.version = versionAppend - 1
 		ctx, deep := t.Context(), If()
 		for range txnDepthMax {
 			deep = If().Then(deep)
 		}
-		_, err := n.client.PutNumbered(ctx, "log/", nil)
-		wantError(t, err, ErrUnsupportedVersion, NotDone)
-		_, err = n.client.Txn(ctx, If().Else(OpPutNumbered("log/", nil)))
+		_, err := n.client.Txn(ctx, If().Else(OpPutNumbered("log/", nil)))
 		wantError(t, err, ErrBadRequest, NotDone)
 		_, err = n.client.Txn(ctx, OpPutNumbered("log/", nil), OpPutSequential("queue/", nil))
 		wantError(t, err, ErrBadRequest, NotDone)

@@ -296,10 +296,9 @@ func (c *conn) isTooLate(call *call, now time.Time) bool {
 }
 
 func (c *conn) send(call *call, now time.Time) {
-	if call.version > c.version {
+	if call.needsV11 && c.version < 11 {
 		call.fail(notDone(ErrUnsupportedVersion,
-			"the request needs protocol version %d, but %s has version %d; upgrade the cluster",
-			call.version, c.addr, c.version))
+			"the request needs protocol version 11, but %s has version %d; upgrade the cluster", c.addr, c.version))
 		return
 	}
 	size, ok := c.write(call.request, call.origin())

@@ -188,8 +188,11 @@ func handshakeError(addr string, err error) *Error {
 	case errors.As(err, &distrusted), errors.As(err, &plaintext), errors.As(err, &alert) && alert.Op == "remote error":
 		failure.Code = ErrUnauthenticated
 	}
-	if failure.Code == ErrWrongCluster {
+	switch failure.Code {
+	case ErrWrongCluster:
 		failure.Message += "; create a new client if the cluster was recovered"
+	case ErrUnsupportedVersion:
+		failure.Message += "; if the node is older than release 0.1.6, stop all nodes and upgrade them"
 	}
 	failure.Message = addr + ": " + failure.Message
 	return failure

@@ -49,7 +49,7 @@ func (c *Client) ForceCompact(ctx context.Context, revision uint64) (uint64, err
 // checkReaders fails if a named reader needs a retained revision below revision.
 func (c *Client) checkReaders(ctx context.Context, revision uint64) error {
 	readers, err := c.Readers(ctx)
-	if errors.Is(err, ErrPermissionDenied) || errors.Is(err, ErrUpgradePending) {
+	if errors.Is(err, ErrPermissionDenied) {
 		// The compaction is refused too, with a more exact message.
 		return nil
 	}

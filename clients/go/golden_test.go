@@ -82,8 +82,6 @@ func goldenRequests() map[string]request {
 		"hello_version_10":            helloRequest{1, 10, nil, "golden", login{}},
 		"hello_any_cluster":           helloRequest{1, 1, nil, "golden", login{}},
 		"hello_one_cluster":           helloRequest{1, 1, &goldenCluster, "golden", login{}},
-		"hello_version_8":             helloRequest{1, 8, nil, "golden", login{}},
-		"hello_version_9":             helloRequest{1, 9, nil, "golden", login{}},
 		"ping":                        emptyRequest(wire.Ping),
 		"status":                      emptyRequest(wire.Status),
 		"figures":                     emptyRequest(wire.Figures),
@@ -220,7 +218,6 @@ func goldenReplies() map[string]any {
 		}},
 
 		"welcome":                welcome{1, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
-		"welcome_version_5":      welcome{5, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
 		"welcome_without_leader": welcome{1, goldenCluster, 1, nil, 1_060_864, 4096, 16 << 20},
 		"node_status":            nodeStatus{leader, []member{{2, "127.0.0.1:7412"}, {3, "127.0.0.1:7413"}, {4, "127.0.0.1:7414"}, {5, "127.0.0.1:7415"}}},
 		"figure_list":            map[string]uint64{"history_revision": 4, "history_ms": 90_000},

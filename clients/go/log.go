@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"holdfast.invalid/holdfast/internal/packed"
@@ -12,8 +13,8 @@ import (
 // first write creates the log, and until then it reads as empty. A Log is safe for concurrent use.
 //
 // The name of a log, a producer or a consumer has 1 to 255 bytes of UTF-8 without control
-// characters. Calls fail with [ErrUnsupportedVersion] or [ErrUpgradePending] until all nodes support
-// logs.
+// characters. Until all nodes run release 0.2.0 or later, some calls fail with
+// [ErrUnsupportedVersion] or [ErrUpgradePending].
 type Log struct {
 	kv   KV
 	name string
@@ -75,9 +76,7 @@ func (kv KV) Log(name string) Log { return Log{kv, name} }
 func (kv KV) Logs(ctx context.Context, names KeyRange) ([]LogStatus, error) {
 	var logs []LogStatus
 	for {
-		op := kv.read(logListRequest{names})
-		op.version = versionLogs
-		list, err := do(ctx, op, decodeLogList)
+		list, err := do(ctx, kv.read(logListRequest{names}), decodeLogList)
 		if err != nil {
 			return nil, err
 		}
@@ -262,10 +261,7 @@ func (l Log) write(ctx context.Context, req logWriteRequest) (logWritten, error)
 
 func (l Log) writeOperation(req logWriteRequest) operation {
 	op := l.kv.write(req)
-	op.version = traitsOf(req.ops).version
-	for i := range req.logOps {
-		op.version = max(op.version, req.logOps[i].version())
-	}
+	op.needsV11 = traitsOf(req.ops).needsV11 || slices.ContainsFunc(req.logOps, logOp.needsV11)
 	if req.isRepeatable() {
 		op.effect = idempotent
 	}
@@ -274,9 +270,7 @@ func (l Log) writeOperation(req logWriteRequest) operation {
 
 func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
 	op, client := l.kv.read(req), l.kv.client
-	if op.version = versionLogs; req.consumer != nil {
-		op.version = versionChecks
-	}
+	op.needsV11 = req.consumer != nil
 	if op.waits = !req.waitUntil.IsZero(); op.waits {
 		op.lane = client.watches.take()
 		defer client.watches.put(op.lane)
@@ -289,6 +283,6 @@ func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
 
 func (l Log) producerPage(ctx context.Context, names KeyRange) (producerPage, error) {
 	op := l.kv.read(logProducersRequest{l.name, names})
-	op.version = versionChecks
+	op.needsV11 = true
 	return do(ctx, op, decodeProducerPage)
 }

@@ -62,7 +62,7 @@ func TestShortCallsShareOneLongPoll(t *testing.T) {
 
 func TestCallsOfVersion11AreNotSentToAnOlderNode(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
-		n.version = versionLogs
+		n.version = versionMin
 		ctx, log, counter := t.Context(), n.client.Log("log"), Counter("stock", Greater, 0)
 		errorOf := func(_ any, err error) error { return err }
 		for _, err := range []error{

@@ -90,14 +90,11 @@ func (o *logOp) encode(e *wire.Encoder) {
 	}
 }
 
-// version returns the lowest protocol version with which the operation is of use.
-func (o *logOp) version() uint16 {
+// needsV11 reports whether the operation is of no use with protocol version 10.
+func (o logOp) needsV11() bool {
 	// An open fences its predecessor, so it must fail if the consumer's reads or the named
 	// producer's batches would.
-	if o.tag == logSaveFingerprint || o.tag == logLimit || o.tag == logOpen && o.cursor.name != "" {
-		return versionChecks
-	}
-	return versionLogs
+	return o.tag == logSaveFingerprint || o.tag == logLimit || o.tag == logOpen && o.cursor.name != ""
 }
 
 // limits returns the age in milliseconds and the bytes of a change: nil keeps a limit, and 0 removes it.

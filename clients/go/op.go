@@ -20,8 +20,8 @@ type traits struct {
 	writes, reads, numbered, sequential bool
 	// invalid is why an operation must not be sent.
 	invalid error
-	// version is the lowest protocol version that has the conditions.
-	version uint16
+	// needsV11 is set if protocol version 10 lacks one of the conditions.
+	needsV11 bool
 	// depth is the nesting of branches.
 	depth int
 }
@@ -40,7 +40,7 @@ func (t traits) and(u traits) traits {
 	return traits{
 		writes: t.writes || u.writes, reads: t.reads || u.reads, numbered: t.numbered || u.numbered,
 		sequential: t.sequential || u.sequential, invalid: cmp.Or(t.invalid, u.invalid),
-		version: max(t.version, u.version), depth: max(t.depth, u.depth),
+		needsV11: t.needsV11 || u.needsV11, depth: max(t.depth, u.depth),
 	}
 }
 
@@ -70,9 +70,9 @@ const (
 type leaf struct {
 	tag    uint8
 	fields func(e *wire.Encoder)
-	// invalid and version are as in traits.
-	invalid error
-	version uint16
+	// invalid and needsV11 are as in traits.
+	invalid  error
+	needsV11 bool
 }
 
 // numberedOp is a sequential put that makes its transaction an [appendRequest].
@@ -83,7 +83,7 @@ func (numberedOp) traits() traits { return traits{writes: true, numbered: true} 
 func (l leaf) traits() traits {
 	return traits{
 		writes: l.tag != opRequire && l.tag != opRead, reads: l.tag == opRead, sequential: l.tag == opPutSequential,
-		invalid: l.invalid, version: l.version,
+		invalid: l.invalid, needsV11: l.needsV11,
 	}
 }
 
@@ -153,7 +153,7 @@ func OpRange(keys KeyRange, options ...RangeOption) Op {
 // Require aborts the transaction unless the condition holds after the preceding operations. The
 // error is [ErrConditionFailed], or [ErrNotHolder] for a condition on a lock.
 func Require(condition Cond) Op {
-	return leaf{tag: opRequire, fields: condition.encode, version: condition.version()}
+	return leaf{tag: opRequire, fields: condition.encode, needsV11: condition.needsV11()}
 }
 
 // Branch is an [Op] that runs one of two lists of operations.
@@ -168,9 +168,7 @@ type Branch struct {
 // condition names a key that an earlier operation has written.
 func If(conditions ...Cond) Branch {
 	b := Branch{conditions: slices.Clone(conditions)}
-	for _, condition := range conditions {
-		b.nested.version = max(b.nested.version, condition.version())
-	}
+	b.nested.needsV11 = slices.ContainsFunc(conditions, Cond.needsV11)
 	return b
 }
 
@@ -281,13 +279,7 @@ func (c Cond) bytes() int {
 	return operationBytes + len(c.name) + len(c.keys.start) + len(c.keys.end) + len(c.value)
 }
 
-// version returns the lowest protocol version that has the condition.
-func (c Cond) version() uint16 {
-	if c.tag == condCounter {
-		return versionChecks
-	}
-	return versionMin
-}
+func (c Cond) needsV11() bool { return c.tag == condCounter }
 
 func (c Cond) encode(e *wire.Encoder) {
 	e.Uint8(c.tag)

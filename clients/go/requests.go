@@ -10,15 +10,10 @@ import (
 	"holdfast.invalid/holdfast/internal/wire"
 )
 
-// The protocol versions that the client offers.
-const (
-	versionMin    = 8
-	versionAppend = 9
-	versionLogs   = 10
-	// versionChecks adds counter conditions, fenced reads, fingerprints and single retention limits.
-	versionChecks = 11
-	versionMax    = 11
-)
+// The protocol versions that the client offers. It needs both while a cluster is upgraded from
+// release 0.1.6. Version 11 adds counter conditions, fenced reads, fingerprints and single retention
+// limits.
+const versionMin, versionMax = 10, 11
 
 // A request is a message to a node.
 type request interface {

@@ -41,9 +41,9 @@ func (kv KV) Txn(ctx context.Context, ops ...Op) (TxnResult, error) {
 		return TxnResult{}, notDone(ErrTooLarge, "the transaction nests %d branches; the limit is %d", all.depth, txnDepthMax)
 	}
 	op := kv.write(txnRequest(ops))
-	op.largeReply, op.version = all.reads, all.version
+	op.largeReply, op.needsV11 = all.reads, all.needsV11
 	if all.numbered {
-		op.request, op.version = appendRequest{ops}, max(all.version, versionAppend)
+		op.request = appendRequest{ops}
 	}
 	if !all.writes {
 		op.effect, op.session = readOnly, nil

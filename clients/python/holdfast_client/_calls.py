@@ -81,7 +81,7 @@ class Reads:
         try:
             readers = yield from self.readers(timeout)
         except HoldfastError as error:
-            if error.code in (Code.PERMISSION_DENIED, Code.UPGRADE_PENDING):
+            if error.code == Code.PERMISSION_DENIED:
                 return  # The compaction is refused too, with a more exact message.
             raise
         # The first change has the revision 2.
@@ -203,7 +203,6 @@ def numbers_of(prefix: Text, done: TransactionDone) -> range:
 
 
 def get_request(key: Text, revision: int, consistency: Consistency) -> Any:
-    # Nodes of release 0.1.0 lack `GetAt`, so send a plain `Get` unless the caller asked for a past revision.
     return messages.GetAt(consistency, revision, key) if revision else new_record(messages.Get, (consistency, key))
 
 

@@ -30,7 +30,6 @@ class Claim(NamedTuple):
         return cls(tuple(to_bytes(name) for name in names), 1 if shared else limit if limit > 1 else 0, round(delay * 1000))
 
     def message(self, origin: Origin, wait_ms: int) -> Any:
-        # Send `LockAcquire` for a single exclusive lock without a lock delay, because nodes of release 0.1.0 support nothing else.
         if self == Claim(self.names[:1]):
             return messages.LockAcquire(origin, self.names[0], wait_ms)
         return messages.LockClaim(origin, self.names, self.mode, self.delay_ms, wait_ms)

@@ -57,8 +57,6 @@ CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
 NOT_SENT = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
 POLLS = (messages.Watch, messages.LogRead, messages.LogConsume)
 MAY_WAIT = (*POLLS, messages.LockAcquire, messages.LockClaim)
-NEED_ALL_MEMBERS = (messages.Append, messages.LogWrite, messages.LogRead, messages.LogList, messages.LogConsume, messages.LogProducers)
-"""Requests that no node can serve while one member is too old for them."""
 
 
 def then[S, T](flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
@@ -86,8 +84,8 @@ def _is_repeatable(message: Any) -> bool:
 
 def _is_final(message: Any, answer: Error, attempts: Attempts, nodes: Sequence[str]) -> bool:
     """Whether a call that may use `nodes` must fail with `answer`."""
-    if type(message) in NEED_ALL_MEMBERS and answer.code == Code.UNSUPPORTED_VERSION:
-        return True
+    if answer.code == Code.UNSUPPORTED_VERSION and not isinstance(answer, Unreachable):
+        return True  # The request needs the feature level of the whole cluster, so no other node can serve it either.
     if is_refusal(answer):
         return attempts.refusing.issuperset(nodes)
     return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not is_safe_to_retry(message))
@@ -302,8 +300,8 @@ class Core:
 
         `lane` overrides the lane of the request's type. The request can be a `Part` of a batch, which is then also the response.
 
-        With `as_stream`, the request is a `Watch` that opens a stream if the connection supports streams. The result is then a
-        `Subscription` whose first `Events` have arrived.
+        With `as_stream`, the request is a `Watch` that opens a stream. The result is then a `Subscription` whose first `Events` have
+        arrived, or only those `Events` if the runner cannot serve another stream.
 
         `hold_seconds` is the longest time for which a node may hold the first attempt as a long poll. The deadline is postponed by
         the time that the poll was actually held, so the retries after a failed poll get the caller's timeout and no more.
@@ -342,7 +340,7 @@ class Core:
                 address, sent, is_forwardable = replica or self._target, self.now, requests[0].is_forwardable
                 # An attempt may use the whole extension, because unanswered pings end it if the node has failed.
                 attempt_until = until + EXTENSION_SECONDS_MAX if adapts else self._attempt_deadline(message, attempts, until)
-                stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
+                stream = encode_body(messages.WatchOpen(message), is_forwardable) if as_stream else None
                 link, batch = self._link(address), requests if type(message) is Part or len(requests) > 1 else ()
                 connect = (link, retry_until + hold_seconds, self._connect_seconds)
                 sending = (*connect, used_lane, ticket, batch, 0.0 if _is_repeatable(message) else retry_until)
@@ -506,6 +504,9 @@ class Core:
         if isinstance(answer, Rejected) and answer.code in TRY_ELSEWHERE:
             if answer.code == Code.WRONG_CLUSTER:
                 answer = answer._replace(message=f"{address}: {answer.message}; restart the client if the cluster was recovered")
+            elif answer.code == Code.UNSUPPORTED_VERSION:
+                advice = "if the node is older than release 0.1.6, stop all nodes and upgrade them"
+                answer = answer._replace(message=f"{address}: {answer.message}; {advice}")
             self._rejection = answer
         return answer
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from ._codec import Malformed, Reader, codec_of, read_extensions
 from ._layouts import DECODERS, ENCODERS, new_record
-from ._messages import KINDS, Hello, Welcome, kind_of, since
+from ._messages import KINDS, Hello, Welcome, kind_of, version_of
 
 MAGIC = b"HFD"
 LAYOUT_VERSION = 1
@@ -17,8 +17,6 @@ HEADER = struct.Struct("<3sBIIBBHQ")
 HEADER_BYTES = HEADER.size
 FORWARDABLE = 1
 """The header flag that allows a follower to forward the request to the leader."""
-FORWARDING_SINCE = 3
-"""The first protocol version that supports forwarding."""
 CHECKED_FROM = 8
 """The offset of the first header byte after the checksum field. The checksum covers the whole frame except that field."""
 
@@ -29,7 +27,9 @@ _PREFIX = MAGIC + bytes([LAYOUT_VERSION])
 _PREFIX_CHECKSUM = zlib.crc32(_PREFIX)
 _UNCHECKED = struct.Struct("<4sI")
 _CHECKED = struct.Struct("<IBBHQ")
-_PRECOMPILED = {record: (encode, record.__name__, kind_of(record), since(new_record(record, ()))) for record, encode in ENCODERS.items()}
+_PRECOMPILED = {
+    record: (encode, record.__name__, kind_of(record), version_of(new_record(record, ()))) for record, encode in ENCODERS.items()
+}
 
 
 class Frame(NamedTuple):
@@ -42,8 +42,8 @@ class Body(NamedTuple):
 
     name: str
     kind: int
-    since: int
-    """The lowest protocol version that supports the message."""
+    version: int
+    """The lowest protocol version that supports the request."""
     data: bytes
     is_forwardable: bool = False
     """Whether a follower should forward the request to the leader."""
@@ -61,7 +61,7 @@ def encode_body(message: Any, is_forwardable: bool = False) -> Body:
             pass  # The derived codec names the invalid field.
     data = bytearray()
     codec_of(record).write(data, message)
-    return Body(record.__name__, kind_of(record), since(message), bytes(data), is_forwardable)
+    return Body(record.__name__, kind_of(record), version_of(message), bytes(data), is_forwardable)
 
 
 def encode_frame(request_id: int, body: Body) -> bytes:

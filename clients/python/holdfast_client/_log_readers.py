@@ -34,9 +34,11 @@ from ._process import current_process
 from ._steps import Flow, Signal, Undo, Wait
 from ._traffic import Lane
 from ._transactions import Operation
-from ._watches import POLL_SECONDS, WAIT_SECONDS
+from ._watches import POLL_SECONDS
 from .errors import Code, Fenced, HoldfastError, MessagesMissed, check, copy_of, error_of
 
+WAIT_SECONDS = 30.0
+"""The longest time for which a node holds a long poll."""
 MESSAGES_MAX = 1000
 BYTES_MAX = 256 * 1024
 """The default limits on one delivery. They leave room for the results of its messages in one commit."""

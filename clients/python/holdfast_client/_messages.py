@@ -12,34 +12,38 @@ from ._log_types import Limit, LogOperation, LogStatus, LogStatusV10, ReadStart,
 from ._transactions import Operation, Result, compares_counter
 from ._types import ChangePosition, Consistency, ConsumerOffset, EventKind, Item, Items, KeyChange, KeyRange, Keys
 
+VERSION_MIN = 10
+VERSION_MAX = 11
+"""The protocol versions that the client offers. It needs both while a cluster is upgraded from release 0.1.6."""
+
 KINDS: dict[int, type] = {}
 """The message classes by kind number."""
 
-_NUMBERS: dict[type, tuple[int, int]] = {}
+_NUMBERS: dict[type, int] = {}
 
 
-def _message[M: type](kind: int, since: int = 1) -> Callable[[M], M]:
+def _message[M: type](kind: int) -> Callable[[M], M]:
     def register(message: M) -> M:
         KINDS[kind] = message
-        _NUMBERS[message] = kind, since
+        _NUMBERS[message] = kind
         return message
 
     return register
 
 
 def kind_of(message: type) -> int:
-    return _NUMBERS[message][0]
+    return _NUMBERS[message]
 
 
-def since(message: Any) -> int:
-    """The lowest protocol version that supports the message."""
-    if isinstance(message, LockRelease) and message.origin == NO_SESSION:
-        return 3
+def version_of(message: Any) -> int:
+    """The lowest protocol version that supports a request."""
+    if isinstance(message, (LogConsume, LogProducers)):
+        return 11
     if isinstance(message, (Transaction, Append, LogWrite)) and compares_counter(message.operations):
         return 11
     if isinstance(message, LogWrite) and any(isinstance(each.action, (SaveFingerprint, Limit)) for each in message.log_operations):
         return 11
-    return _NUMBERS[type(message)][1]
+    return VERSION_MIN
 
 
 class Certainty(IntEnum):
@@ -147,7 +151,7 @@ class Transfer(NamedTuple):
     node: u64 | None
 
 
-@_message(0x07, since=3)
+@_message(0x07)
 class Figures(NamedTuple):
     pass
 
@@ -179,29 +183,29 @@ class CompareAndSet(NamedTuple):
     value: Text | None
 
 
-@_message(0x14, since=3)
+@_message(0x14)
 class Compact(NamedTuple):
     revision: u64
 
 
-@_message(0x15, since=3)
+@_message(0x15)
 class JumpAhead(NamedTuple):
     number: u64
 
 
-@_message(0x16, since=3)
+@_message(0x16)
 class Transaction(NamedTuple):
     origin: Origin
     operations: Sequence[Operation]
 
 
-@_message(0x17, since=3)
+@_message(0x17)
 class KeepPlace(NamedTuple):
     reader: Text
     revision: u64
 
 
-@_message(0x18, since=9)
+@_message(0x18)
 class Append(NamedTuple):
     origin: Origin
     operations: Sequence[Operation]
@@ -221,26 +225,26 @@ class Range(NamedTuple):
     keys_only: bool
 
 
-@_message(0x22, since=3)
+@_message(0x22)
 class GetAt(NamedTuple):
     consistency: Consistency
     revision: u64
     key: Text
 
 
-@_message(0x23, since=3)
+@_message(0x23)
 class Scan(_types.Scan):
     pass
 
 
-@_message(0x24, since=3)
+@_message(0x24)
 class Count(NamedTuple):
     consistency: Consistency
     revision: u64
     keys: Keys
 
 
-@_message(0x25, since=3)
+@_message(0x25)
 class History(NamedTuple):
     consistency: Consistency
     key: Text
@@ -248,7 +252,7 @@ class History(NamedTuple):
     limit: u32
 
 
-@_message(0x26, since=3)
+@_message(0x26)
 class Watch(NamedTuple):
     keys: Keys
     after: ChangePosition | None
@@ -258,22 +262,22 @@ class Watch(NamedTuple):
     wait: bool
 
 
-@_message(0x27, since=3)
+@_message(0x27)
 class Readers(NamedTuple):
     consistency: Consistency
 
 
-@_message(0x28, since=4)
+@_message(0x28)
 class WatchOpen(NamedTuple):
     watch: Watch
 
 
-@_message(0x29, since=4)
+@_message(0x29)
 class WatchCancel(NamedTuple):
     stream: u64
 
 
-@_message(0x2A, since=4)
+@_message(0x2A)
 class WatchProgress(NamedTuple):
     pass
 
@@ -315,7 +319,7 @@ class LockQuery(NamedTuple):
     name: Text
 
 
-@_message(0x43, since=3)
+@_message(0x43)
 class LockClaim(NamedTuple):
     origin: Origin
     names: Sequence[Text]
@@ -324,21 +328,21 @@ class LockClaim(NamedTuple):
     wait_ms: u64
 
 
-@_message(0x44, since=3)
+@_message(0x44)
 class Locks(NamedTuple):
     consistency: Consistency
     keys: Keys
     limit: u32
 
 
-@_message(0x60, since=10)
+@_message(0x60)
 class LogWrite(NamedTuple):
     origin: Origin
     operations: Sequence[Operation]
     log_operations: Sequence[LogOperation]
 
 
-@_message(0x61, since=10)
+@_message(0x61)
 class LogRead(NamedTuple):
     log: Text
     id: u64
@@ -346,19 +350,19 @@ class LogRead(NamedTuple):
     wait: bool
 
 
-@_message(0x62, since=10)
+@_message(0x62)
 class LogList(NamedTuple):
     names: KeyRange
 
 
-@_message(0x63, since=11)
+@_message(0x63)
 class LogConsume(NamedTuple):
     read: LogRead
     consumer: Text
     epoch: u64
 
 
-@_message(0x64, since=11)
+@_message(0x64)
 class LogProducers(NamedTuple):
     log: Text
     names: KeyRange
@@ -448,7 +452,7 @@ class Stat(NamedTuple):
     value: u64
 
 
-@_message(0x87, since=3)
+@_message(0x87)
 class FigureList(NamedTuple):
     figures: Sequence[Stat]
 
@@ -486,17 +490,17 @@ class Compared(NamedTuple):
         return self.swapped
 
 
-@_message(0x94, since=3)
+@_message(0x94)
 class Compacted(NamedTuple):
     revision: u64
 
 
-@_message(0x95, since=3)
+@_message(0x95)
 class JumpedAhead(NamedTuple):
     revision: u64
 
 
-@_message(0x96, since=3)
+@_message(0x96)
 class TransactionDone(NamedTuple):
     """The result of a committed transaction."""
 
@@ -506,7 +510,7 @@ class TransactionDone(NamedTuple):
     """One result per operation, in the order of the operations."""
 
 
-@_message(0x97, since=3)
+@_message(0x97)
 class PlaceKept(NamedTuple):
     pass
 
@@ -524,13 +528,13 @@ class RangePage(NamedTuple):
     items: Items
 
 
-@_message(0xA4, since=3)
+@_message(0xA4)
 class Counted(NamedTuple):
     revision: u64
     keys: u64
 
 
-@_message(0xA5, since=3)
+@_message(0xA5)
 class HistoryPage(NamedTuple):
     revision: u64
     compacted: u64
@@ -538,25 +542,25 @@ class HistoryPage(NamedTuple):
     changes: Sequence[KeyChange]
 
 
-@_message(0xA6, since=3)
+@_message(0xA6)
 class Events(NamedTuple):
     upto: ChangePosition
     more: bool
     events: Sequence[_types.Event]
 
 
-@_message(0xA7, since=3)
+@_message(0xA7)
 class ReaderList(NamedTuple):
     revision: u64
     readers: Sequence[ConsumerOffset]
 
 
-@_message(0xA9, since=4)
+@_message(0xA9)
 class WatchCanceled(NamedTuple):
     pass
 
 
-@_message(0xAA, since=4)
+@_message(0xAA)
 class WatchProgressed(NamedTuple):
     revision: u64
 
@@ -640,21 +644,21 @@ class LockStatus(NamedTuple):
     """The first 1,000 holders, followed by the first 1,000 waiters in queue order."""
 
 
-@_message(0xC4, since=3)
+@_message(0xC4)
 class LockList(NamedTuple):
     now_ms: u64
     more: bool
     locks: Sequence[LockStatus]
 
 
-@_message(0xE0, since=10)
+@_message(0xE0)
 class LogWritten(NamedTuple):
     revision: u64
     number: u64
     bytes_max: u32
 
 
-@_message(0xE1, since=10)
+@_message(0xE1)
 class LogPage(NamedTuple):
     id: u64
     start: u64
@@ -663,19 +667,19 @@ class LogPage(NamedTuple):
     batches: Sequence[StoredBatch]
 
 
-@_message(0xE2, since=10)
+@_message(0xE2)
 class LogStatuses(NamedTuple):
     more: bool
     logs: Sequence[LogStatusV10]
 
 
-@_message(0xE3, since=11)
+@_message(0xE3)
 class LogDescriptions(NamedTuple):
     more: bool
     logs: Sequence[LogStatus]
 
 
-@_message(0xE4, since=11)
+@_message(0xE4)
 class LogProducerList(NamedTuple):
     more: bool
     producers: Sequence[StoredProducer]

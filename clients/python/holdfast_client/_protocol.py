@@ -6,14 +6,11 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from ._codec import Malformed
-from ._frames import FORWARDING_SINCE, Body, FrameReader, encode_body, encode_frame
+from ._frames import Body, FrameReader, encode_body, encode_frame
 from ._links import Link
-from ._messages import Certainty, Error, Events, Hello, Ping, WatchCancel, WatchOpen, Welcome, kind_of
+from ._messages import VERSION_MAX, VERSION_MIN, Certainty, Error, Events, Hello, Ping, WatchCancel, WatchOpen, Welcome, kind_of
 from ._retries import RETRYABLE
 from .errors import Code
-
-VERSION_MIN = 1
-VERSION_MAX = 11
 
 HANDSHAKE_BYTES_MAX = 16 << 10
 """The limit on a message body until the handshake is complete."""
@@ -95,8 +92,8 @@ class ConnectionState:
         self._ping_interval = PING_SECONDS
         first_id, version = self._last_id + 1, self.welcome.version if self.welcome and not self.ended and not self.is_draining else 0
         for request in requests:
-            if request.since <= version and len(request.data) <= self._request_bytes_max:
-                self._send(request._replace(is_forwardable=False) if version < FORWARDING_SINCE else request)
+            if request.version <= version and len(request.data) <= self._request_bytes_max:
+                self._send(request)
             else:
                 self._last_id += 1
                 self.responses[self._last_id] = self.ended or self._refusal(request)
@@ -126,10 +123,6 @@ class ConnectionState:
         if self._handlers.pop(stream_id, None):
             self._outstanding[stream_id] = False
             self.submit(encode_body(WatchCancel(stream_id)), now, canceled)
-
-    def supports(self, request: Body) -> bool:
-        """Whether the negotiated protocol version has this request."""
-        return self.welcome is not None and request.since <= self.welcome.version
 
     def has_capacity(self, unsent: int = 0) -> bool:
         """Whether the connection has room for another request, given that `unsent` requests are already queued.
@@ -248,8 +241,8 @@ class ConnectionState:
             return self._error(Code.BAD_REQUEST, "cannot send a request before the handshake is complete")
         if self.is_draining:
             return self._error(Code.UNAVAILABLE, "the node is unresponsive")
-        if not self.supports(request):
-            problem = f"{request.name} needs protocol version {request.since}, but the node supports {self.welcome.version}; upgrade it"
+        if request.version > self.welcome.version:
+            problem = f"{request.name} needs protocol version {request.version}, but the node supports {self.welcome.version}; upgrade it"
             return self._error(Code.UNSUPPORTED_VERSION, problem)
         return self._error(Code.TOO_LARGE, f"request of {len(request.data)} bytes exceeds the limit of {self._request_bytes_max} bytes")
 

@@ -366,7 +366,7 @@ class Pool:
                 cancel.waiters.add(connection.shut_down)
             if self._is_closed or (cancel and cancel.was_notified):
                 return CLOSED
-            if step.stream and connection.state.supports(step.stream):
+            if step.stream:
                 if cancel:
                     cancel.waiters.discard(connection.shut_down)  # Other watchers may share the connection.
                 with self._streaming_lock:

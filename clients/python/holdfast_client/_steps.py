@@ -43,7 +43,10 @@ class Send(NamedTuple):
     cancel: Signal | None = None
     """A signal that the caller notifies when it no longer needs the reply."""
     stream: Body | None = None
-    """A request that opens a watch stream. It replaces `request` if the node supports streams; the result is then a `Subscription`."""
+    """A request that opens a watch stream. It replaces `request`, and the result is then a `Subscription`.
+
+    The threaded runner sends `request` instead if it has no thread or file descriptor left for a stream connection.
+    """
     link: Link | None = None
     connect_until: float = float("inf")
     """An earlier deadline than `until` for connecting to the node."""

@@ -326,7 +326,7 @@ class Connections:
                 if (connection := next(filter(None, others), None)) is None:
                     return error
                 break
-        if step.stream and connection.state.supports(step.stream):
+        if step.stream:
             return Subscription(step.address, step.stream, connection.schedule)
         call = connection.start(step)
         answers = await connection.complete(call)

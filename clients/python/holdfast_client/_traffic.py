@@ -17,7 +17,7 @@ class Lane(IntEnum):
     ACQUIRE = 2
     """Lock acquires, which may wait for hours."""
     WATCH = 3
-    """Watch streams and long polls."""
+    """Watch streams, and the long polls of log readers."""
 
 
 LANES: dict[type, Lane] = {

@@ -1,8 +1,7 @@
 """Watches, which deliver events in order, without gaps or duplicates.
 
 A background task receives the events, and callers only wait for that task. If a caller times out or is cancelled, the watch stays
-open on the node and no progress report is lost. The task uses a stream on connections with protocol version 4, and long polls on
-older connections. Both resume from the watcher's position, so the task can switch between them at any reconnect.
+open on the node and no progress report is lost. After a reconnect, the task opens a new stream from the watcher's position.
 """
 
 from __future__ import annotations
@@ -20,12 +19,10 @@ from ._traffic import Lane
 from ._types import EVERYTHING, ChangePosition, Consistency, Event, Order
 from .errors import Code, Compacted, HoldfastError
 
-WAIT_SECONDS = 30.0
-"""The longest time for which a node holds a long poll."""
 STREAM_SILENCE_SECONDS = 32.0
 """The longest time between two messages on a healthy watch stream, excluding network delay."""
 POLL_SECONDS = 0.1
-"""The interval at which a waiting caller polls the node directly if the background task for its watch cannot be started."""
+"""The interval at which a watch polls its node if the process cannot start a background task or a stream for it."""
 
 
 class ProgressRequest:
@@ -80,7 +77,7 @@ class WatchStream(Stream[Event]):
         return self
 
     def close(self) -> None:
-        """Cancels the watch's stream or long poll, and wakes the waiting callers. Safe to call from a finalizer."""
+        """Cancels the watch's stream, and wakes the waiting callers. Safe to call from a finalizer."""
         self._closed.notify()
         self._changed.notify()
 
@@ -133,7 +130,7 @@ class WatchStream(Stream[Event]):
         if revision is None:
             self._check_open()
             # Send a watch request without a start position. The node responds with its current position.
-            probe = self._watch._replace(after=None, wait=False)
+            probe = self._watch._replace(after=None)
             reply, _ = yield from self._core.exchange(lambda: probe, until, Events, cancel=self._closed, awaits_login=not self._keys)
             revision = reply.upto.revision
             if not self._keys:
@@ -194,13 +191,13 @@ class WatchStream(Stream[Event]):
             try:
                 yield from self._read(until)
             except Compacted:
-                # The background long poll may have been accepted before the compaction, and may still succeed. Report the error
-                # only if no such poll is running.
+                # The background receiver's stream may have been opened before the compaction, and may still be valid. Report the
+                # error only if no receiver is running.
                 if not self._running():
                     raise
 
     def _catch_up(self, revision: int, until: float) -> Flow[None]:
-        """Fetches events with non-waiting requests until the watch reaches `revision` or its buffer is full."""
+        """Fetches events without a stream, until the watch reaches `revision` or its buffer is full."""
         core = self._core
         while not self._has_received(revision) and not self._is_full() and not self._closed.was_notified:
             try:
@@ -228,17 +225,18 @@ class WatchStream(Stream[Event]):
         return request.revision
 
     def _receive(self, receiver: Receiver) -> Flow[None]:
-        """Receives events in the background. Ends when the buffer is full or a long poll has returned events; `_wait` restarts it."""
+        """Receives events in the background. Ends when the buffer is full or a poll has returned events; `_wait` restarts it."""
         core, failures = self._core, 0
         try:
             while not self._closed.was_notified and not self._is_full():
-                reply, after = yield from self._request(core.until(self._timeout), wait=True)
+                reply, after = yield from self._request(core.until(self._timeout), as_stream=True)
                 if isinstance(reply, Events):
                     self._apply(reply, after)
-                    # Stop once a long poll has returned events. Keep polling if the reply only reports progress, because the
-                    # application may not call `next` for a long time.
+                    # The runner could not open a stream. Keep polling until there are events, so that the position keeps up with
+                    # compaction even if the application does not call `next` for a long time.
                     if reply.events:
                         return
+                    yield Wait(core.now + POLL_SECONDS, self._closed)
                     continue
                 receiver.subscription = reply
                 error, frames = yield from self._consume(receiver, reply, after)
@@ -288,33 +286,29 @@ class WatchStream(Stream[Event]):
         return None, frames
 
     def _read(self, until: float, awaits_login: bool = True) -> Flow[None]:
-        """Fetches the available events with one non-waiting request, and buffers them."""
-        reply, after = yield from self._request(until, wait=False, awaits_login=awaits_login)
+        """Fetches the available events with one request, and buffers them."""
+        reply, after = yield from self._request(until, as_stream=False, awaits_login=awaits_login)
         assert isinstance(reply, Events)
         self._apply(reply, after)
 
-    def _request(self, until: float, wait: bool, awaits_login: bool = True) -> Flow[tuple[Events | Subscription, ChangePosition | None]]:
-        """Requests events from the watch's current position. Returns the reply and the position that the request used.
-
-        With `wait`, the request is a long poll or opens a stream; for a stream, the reply is a `Subscription`. The time for which a
-        node holds a long poll does not count against `until`.
-        """
-        after, is_first = self._watch.after, True
+    def _request(
+        self, until: float, as_stream: bool, awaits_login: bool = True
+    ) -> Flow[tuple[Events | Subscription, ChangePosition | None]]:
+        """Requests events from the watch's current position. Returns the reply and the position that the request used."""
+        after = self._watch.after
 
         def build() -> messages.Watch:
-            nonlocal after, is_first
-            # Only the first attempt is a long poll. A retry that waited again at another node would exceed the deadline.
-            watch = self._watch._replace(wait=wait and is_first)
-            after, is_first = watch.after, False
+            nonlocal after
+            watch = self._watch
+            after = watch.after
             return watch
 
         expected: tuple[type[Events | Subscription], ...] = (Events, Subscription)
-        lane = Lane.WATCH if wait else None
+        lane = Lane.WATCH if as_stream else None
         while True:
-            hold = WAIT_SECONDS if wait and is_first else 0.0
             try:
                 reply, _ = yield from self._core.exchange(
-                    build, until, *expected, lane=lane, cancel=self._closed, as_stream=wait, hold_seconds=hold, awaits_login=awaits_login
+                    build, until, *expected, lane=lane, cancel=self._closed, as_stream=as_stream, awaits_login=awaits_login
                 )
                 return reply, after
             except Compacted:
@@ -322,9 +316,6 @@ class WatchStream(Stream[Event]):
                 # the compaction.
                 if self._watch.after == after:
                     raise
-                if hold:
-                    # Start a new deadline for the retry, because the node may have held the long poll beyond the original one.
-                    until = self._core.until(self._timeout)
 
     def _apply(self, reply: Events, after: ChangePosition | None) -> bool:
         """Buffers a reply's events and advances the watch. `after` is the request's position. Returns `False` if a retry is needed."""

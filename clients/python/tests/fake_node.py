@@ -14,7 +14,7 @@ from holdfast_client import Item
 from holdfast_client import _messages as m
 from holdfast_client._frames import FrameReader, encode_body, encode_frame
 
-WELCOME = m.Welcome(3, 77, 1, None, 4096, 1 << 20, 4096, 1 << 24)
+WELCOME = m.Welcome(11, 77, 1, None, 4096, 1 << 20, 4096, 1 << 24)
 GOT = m.Got(9, Item(2, 9, 3, 0, b"Bonn"))
 
 REPLIES: dict[type, Any] = {

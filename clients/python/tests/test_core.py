@@ -59,7 +59,7 @@ class Retries(unittest.TestCase):
             with self.subTest(code.name):
                 self.setUp()
                 redirect = refusal(Code.NOT_LEADER, leader="d:1")
-                self.assertEqual(self.put(redirect, refusal(code), redirect, m.PutDone(9)), 9)
+                self.assertEqual(self.put(redirect, Rejected(*refusal(code)), redirect, m.PutDone(9)), 9)
                 self.assertEqual(self.script.forwardable, [False, False, False, True])
 
     def test_rejected_login_is_reported_although_a_node_is_down(self) -> None:

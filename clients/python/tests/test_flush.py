@@ -9,7 +9,7 @@ from contextlib import suppress
 from unittest import mock
 
 from concurrency import concurrently
-from fake_node import DEFAULT_RESPONSES, WELCOME, Node
+from fake_node import Node
 from support import TIMEOUT, AsyncClusterTest, ClusterTest, cluster, connect, connect_async, eventually, program_environment, set_deadline
 
 from holdfast_client import Certainty, Client, Code, ConditionFailed, HoldfastError, OutcomeUnknown, aio, exists, holds
@@ -41,7 +41,6 @@ def node_that_answers_batches_with(test: unittest.TestCase, answer: m.Error | No
         return answer if len(request.log_operations) > 1 else m.LogWritten(7, 0, 1 << 20)
 
     node = Node(test, respond)
-    node.defaults = {**DEFAULT_RESPONSES, m.Hello: WELCOME._replace(version=11)}
     return node
 
 

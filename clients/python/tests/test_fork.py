@@ -12,7 +12,6 @@ import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from fake_node import Node
 from forking import Child
 from support import (
     TIMEOUT,
@@ -22,8 +21,7 @@ from support import (
     program_environment,
 )
 
-from holdfast_client import ChangePosition, Client, SessionLost, State, aio
-from holdfast_client import _messages as m
+from holdfast_client import Client, SessionLost, State, aio
 
 APPLICATION = """
 import os
@@ -108,25 +106,6 @@ class Fork(ClusterTest):
         child = Child(lambda: next(watcher).revision)
         revision = self.client.put("fork/watched", "1")
         self.assertEqual((child.result(), next(watcher).revision), (revision, revision))
-
-    def test_watcher_dropped_in_a_child_leaves_the_parents_long_poll_alone(self) -> None:
-        # Regression: the watcher's finalizer shut down the socket that the child shares with its parent.
-        polls: list[m.Watch] = []
-
-        def answer(request: object) -> object:
-            if isinstance(request, m.Watch) and request.wait:
-                polls.append(request)
-                return None
-            return m.Events(ChangePosition(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
-
-        node = Node(self, answer)
-        with Client(node.endpoint, timeout=TIMEOUT) as client:
-            watchers = [client.watch("quiet")]
-            while not polls:
-                watchers[0].next(timeout=0.01)
-            (connection,) = client._runner._pool._busy
-            Child(watchers.clear).result()
-            connection._socket.send(b"")  # Raises BrokenPipeError after a shutdown.
 
     def test_asyncio_client_works_in_a_child_and_leaves_the_parent_alone(self) -> None:
         # Regression: the child used the parent's transport.

@@ -80,14 +80,6 @@ SAMPLES = {
     "got_nothing": m.Got(12, None),
     "hello_any_cluster": m.Hello(1, 1, None, "golden"),
     "hello_one_cluster": m.Hello(1, 1, CLUSTER, "golden"),
-    "hello_version_2": m.Hello(1, 2, None, "golden"),
-    "hello_version_3": m.Hello(1, 3, None, "golden"),
-    "hello_version_4": m.Hello(1, 4, None, "golden"),
-    "hello_version_5": m.Hello(1, 5, None, "golden"),
-    "hello_version_6": m.Hello(1, 6, None, "golden"),
-    "hello_version_7": m.Hello(1, 7, None, "golden"),
-    "hello_version_8": m.Hello(1, 8, None, "golden"),
-    "hello_version_9": m.Hello(1, 9, None, "golden"),
     "hello_version_10": m.Hello(1, 10, None, "golden"),
     "hello_version_11": m.Hello(1, 11, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
@@ -281,11 +273,7 @@ SAMPLES = {
     "watch_progressed": m.WatchProgressed(12),
     "watch_on": m.Watch(y.KeyRange(b"city", b"city\x00"), y.ChangePosition(9, 2), y.EventKind.DELETED, True, True, False),
     "welcome": m.Welcome(1, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
-    "welcome_version_2": m.Welcome(2, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
-    "welcome_version_3": m.Welcome(3, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
-    "welcome_version_4": m.Welcome(4, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
     "welcome_without_leader": m.Welcome(1, CLUSTER, 1, None, 4096, 1048576, 4096, 16777216),
-    "welcome_version_5": m.Welcome(5, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
 }
 
 # Only the administrative commands of the CLI use these messages, so this client does not implement them.
@@ -319,12 +307,13 @@ class Golden(unittest.TestCase):
         self.assertEqual(checksum_with_batch(0, PLAIN_BATCH), PLAIN_CHECKSUM)
         self.assertEqual(functools.reduce(checksum_with_message, [b"paid", b"", b"sent"], 0), PLAIN_CHECKSUM)
 
-    def test_new_actions_and_conditions_need_version_11(self) -> None:
+    def test_new_requests_actions_and_conditions_need_version_11(self) -> None:
+        names = ("log_limit", "log_produce_fingerprint", "log_consume", "log_producers", "transaction_on_counter")
         counted = t.If([], then=[t.If([t.Counter("stock") == 0], then=[])])
-        new = [*map(SAMPLES.get, ("log_limit", "log_produce_fingerprint", "transaction_on_counter")), m.Transaction(ORIGIN, [counted])]
+        new = [*map(SAMPLES.get, names), m.Transaction(ORIGIN, [counted])]
         new.append(log_write(APPEND)._replace(operations=[t.Require(t.Counter("stock") == 0)]))
-        self.assertEqual({encode_body(message).since for message in new}, {11})
-        self.assertEqual([encode_body(SAMPLES[name]).since for name in ("log_produce", "transaction")], [10, 3])
+        self.assertEqual({encode_body(message).version for message in new}, {11})
+        self.assertEqual([encode_body(SAMPLES[name]).version for name in ("log_produce", "transaction")], [10, 10])
 
     def test_every_message_has_a_file(self) -> None:
         self.assertEqual({type(message) for message in SAMPLES.values()}, set(m.KINDS.values()))

@@ -5,7 +5,7 @@ import unittest
 import zlib
 from typing import Any
 
-from script import BROKEN, Script, advance
+from script import BROKEN, REFUSED, Script, advance
 
 from holdfast_client import Certainty, Code, Fenced, HoldfastError, OutcomeUnknown, Unavailable
 from holdfast_client import _messages as m
@@ -181,6 +181,20 @@ class Readers(Scripted):
         self.assertEqual(self.values(self.reader.next(None), [page(10), BROKEN, page(12, b"c")]), [b"c"])
         reads = [(0, (), False), (3, (6,), False), (3, (10,), True), (3, (10,), True), (3, (10,), False)]
         self.assertEqual([read[1:] for read in self.script.messages()], reads)
+
+    def test_outage_is_reported_one_timeout_after_the_long_poll_fails(self) -> None:
+        # Regression: the 30 s for which a node may hold a long poll were added to the deadline of the retries.
+        self.script.play(self.reader.next(None), [page(5, b"a")])
+        for held in (0.0, 20.0):
+            with self.subTest(held=held):
+                failed_at, responses = self.core.now + held, itertools.chain([self.script.after(held, BROKEN)], itertools.repeat(REFUSED))
+                self.assertRaisesRegex(Unavailable, "timed out after 5 s", self.script.play, self.reader.next(None), responses)
+                self.assertAlmostEqual(self.core.now, failed_at + self.core.timeout)
+
+    def test_failover_late_in_a_long_poll_gets_the_whole_timeout(self) -> None:
+        self.script.play(self.reader.next(None), [page(5, b"a")])
+        responses = [self.script.after(29.0, BROKEN), self.script.after(4.0, REFUSED), page(6, b"b")]
+        self.assertEqual(self.values(self.reader.next(None), responses), [b"b"])
 
     def test_try_next_does_not_trust_an_earlier_request(self) -> None:
         self.script.play(self.reader.next(None), [page(5, b"a", more=True)])

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock
 
-from fake_node import DEFAULT_RESPONSES, WELCOME, Node, healthy
+from fake_node import Node, healthy
 from support import (
     TIMEOUT,
     AsyncClusterTest,
@@ -82,7 +82,6 @@ class Refusals(unittest.TestCase):
 
     def test_reply_without_a_key_is_a_protocol_error(self) -> None:
         node = Node(self, lambda request: m.TransactionDone(9, (Done(),)) if isinstance(request, m.Append) else healthy(request))
-        node.defaults = {**DEFAULT_RESPONSES, m.Hello: WELCOME._replace(version=10)}
         self.assertRaisesRegex(HoldfastError, "protocol error: a numbered put", connect(self, node.endpoint).put_numbered, "log/", "a")
 
 

@@ -9,7 +9,7 @@ from support import (
     GOLDEN,
 )
 
-from holdfast_client import Code, HoldfastError, QuotaExceeded
+from holdfast_client import Code, Counter, HoldfastError, KeyRange, QuotaExceeded, Require
 from holdfast_client import _messages as m
 from holdfast_client._credentials import _login
 from holdfast_client._frames import HEADER, FrameReader, encode_body, encode_frame
@@ -43,7 +43,7 @@ class ConnectionStates(unittest.TestCase):
 
     def test_hello_is_sent_first_with_the_client_name(self) -> None:
         (hello,) = FrameReader(4096).receive(bytes(self.state.outgoing))
-        self.assertEqual(hello.message, m.Hello(1, 11, None, "test"))
+        self.assertEqual(hello.message, m.Hello(10, 11, None, "test"))
 
     def test_reordered_and_fragmented_responses_match_their_requests(self) -> None:
         self.handshake()
@@ -168,10 +168,10 @@ class ConnectionStates(unittest.TestCase):
         self.assertIsNone(self.state.ended)
         self.assertTrue(self.state.responses.pop(request_id) == got)
 
-    def test_unsupported_request_is_not_sent_to_an_older_node(self) -> None:
-        self.state.receive(frame(self.state.hello_id, WELCOME._replace(version=1)), 0.0)
+    def test_request_of_version_11_is_not_sent_to_a_node_of_version_10(self) -> None:
+        self.state.receive(frame(self.state.hello_id, WELCOME._replace(version=10)), 0.0)
         self.state.outgoing.clear()
-        for request in (m.Compact(9), m.LockRelease(m.NO_SESSION, "job", 41)):
+        for request in (m.LogProducers("log", KeyRange.all()), m.Transaction(m.NO_SESSION, [Require(Counter("stock") > 0)])):
             answer = self.state.responses.pop(self.state.send(encode_body(request), 0.0))
             self.assertEqual(answer.code, Code.UNSUPPORTED_VERSION)
         self.assertFalse(self.state.outgoing)

@@ -5,6 +5,7 @@ import inspect
 import socket
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 from unittest import mock
@@ -15,6 +16,7 @@ from forking import Child
 from support import (
     TIMEOUT,
     client_clock,
+    eventually,
     wait_for,
 )
 
@@ -29,6 +31,7 @@ from holdfast_client import (
     Item,
     Unavailable,
     _protocol,
+    _sockets,
     _watches,
     aio,
 )
@@ -40,10 +43,9 @@ MEBIBYTE = b"x" * (1 << 20)
 
 
 class WatchNode(Node):
-    """A fake node that serves long polls and watch streams. Every watch matches every event. Each reply has at most one event."""
+    """A fake node that serves watches. Every watch matches every event. Each reply has at most one event."""
 
     def __init__(self, test: unittest.TestCase) -> None:
-        self.version = 4
         self.revision = 4
         self.compacted = 0
         self.rejects_progress = False
@@ -51,7 +53,6 @@ class WatchNode(Node):
         """Whether the node closes every new connection."""
         self.requests: list[Any] = []
         self._streams: dict[tuple[socket.socket, int], ChangePosition] = {}
-        self._polls: dict[tuple[socket.socket, int], ChangePosition] = {}
         self._events: list[Event] = []
         self._open: set[socket.socket] = set()
         self._lock = threading.RLock()
@@ -63,17 +64,18 @@ class WatchNode(Node):
         with self._lock:
             return list(self._streams)
 
-    @property
-    def polls(self) -> list[tuple[socket.socket, int]]:
-        with self._lock:
-            return list(self._polls)
-
     def write(self, value: bytes = b"") -> int:
         with self._lock:
             self.revision += 1
             self._events.append(Event(self.revision, 0, "", b"k", Item(1, self.revision, 1, 0, value), None))
             self._push()
             return self.revision
+
+    def report_progress(self, revision: int) -> None:
+        with self._lock:
+            self.revision = revision
+            for key in self._streams:
+                self._send(key, m.Events(ChangePosition(revision), False, ()))
 
     def count(self, kind: type) -> int:
         return sum(type(request) is kind for request in self.requests)
@@ -97,7 +99,6 @@ class WatchNode(Node):
                     connection.shutdown(socket.SHUT_RDWR)
             self._open.clear()
             self._streams.clear()
-            self._polls.clear()
 
     def _serve(self, connection: socket.socket, number: int) -> None:
         with self._lock:
@@ -114,16 +115,13 @@ class WatchNode(Node):
                             self._handle((connection, request_id), request)
         with self._lock, connection:
             self._open.discard(connection)
-            for watches in (self._streams, self._polls):
-                for key in [key for key in watches if key[0] is connection]:
-                    del watches[key]
+            for key in [key for key in self._streams if key[0] is connection]:
+                del self._streams[key]
 
     def _handle(self, key: tuple[socket.socket, int], request: Any) -> None:
         self.requests.append(request)
         if isinstance(request, m.Hello):
-            self._send(key, WELCOME._replace(version=self.version))
-        elif isinstance(request, m.Watch) and request.wait and request.after:
-            self._polls[key] = request.after
+            self._send(key, WELCOME)
         elif isinstance(request, m.Watch):
             self._send(key, self._read(request.after))
         elif isinstance(request, m.WatchOpen):
@@ -150,13 +148,12 @@ class WatchNode(Node):
         return m.Events(ChangePosition(events[0].revision if events[1:] else self.revision), len(events) > 1, events[:1])
 
     def _push(self) -> None:
-        for watches in (self._streams, self._polls):
-            for key in list(watches):
-                while key in watches and self._events and self._events[-1].revision > watches[key].revision:
-                    reply = self._read(watches.pop(key))
-                    self._send(key, reply)
-                    if watches is self._streams and isinstance(reply, m.Events):
-                        watches[key] = reply.upto
+        for key in list(self._streams):
+            while key in self._streams and self._events and self._events[-1].revision > self._streams[key].revision:
+                reply = self._read(self._streams.pop(key))
+                self._send(key, reply)
+                if isinstance(reply, m.Events):
+                    self._streams[key] = reply.upto
 
     def _send(self, key: tuple[socket.socket, int], message: Any) -> None:
         with suppress(OSError):
@@ -180,11 +177,11 @@ class ThreadStreams(unittest.TestCase):
 
     def watch(self, **options: Any) -> Any:
         """Opens a watch, waits until the fake node has registered it, and returns the watcher."""
-        known = {*self.node.streams, *self.node.polls}
+        known = set(self.node.streams)
         watcher = self.done(self.client.watch("k", **options))
         self.assertEqual(self.done(watcher.next(timeout=0.01)), [])
-        wait_for(lambda: {*self.node.streams, *self.node.polls} - known, "the watch")
-        wait_for(lambda: self.node.version < 4 or watcher._state._receiver.subscription, "the first frame")
+        wait_for(lambda: set(self.node.streams) - known, "the watch")
+        wait_for(lambda: watcher._state._receiver.subscription, "the first frame")
         return watcher
 
     def collect(self, watcher: Any, count: int) -> list[int]:
@@ -205,16 +202,13 @@ class ThreadStreams(unittest.TestCase):
         revision = self.node.write()
         self.assertEqual([self.collect(watcher, 1) for watcher in watchers], [[revision]] * 5)
 
-    def test_watcher_follows_the_version_of_each_connection(self) -> None:
+    def test_timeouts_share_one_stream_and_open_no_new_connections(self) -> None:
+        # Regression: each `next` that timed out dropped its request and its connection.
         watcher = self.watch()
-        for version in (3, 4, 4, 3):
-            self.node.version = version
-            opens = self.node.count(m.WatchOpen)
-            self.node.disconnect()
-            self.assert_delivers(watcher)
+        connections = self.node.connections
+        for _ in range(5):
             self.assertEqual(self.done(watcher.next(timeout=0.01)), [])
-            wait_for(lambda: self.node.streams if self.node.version == 4 else self.node.polls, "the watch")
-            self.assertEqual(self.node.count(m.WatchOpen) > opens, version == 4)
+        self.assertEqual((self.node.count(m.WatchOpen), self.node.connections), (1, connections))
 
     def test_stream_is_reopened_after_a_transient_error_while_nothing_reads(self) -> None:
         watcher = self.watch()
@@ -268,53 +262,36 @@ class ThreadStreams(unittest.TestCase):
             self.assert_delivers(watcher)
 
     def test_idle_watcher_outlasts_its_timeout_and_a_reconnect(self) -> None:
-        for version in (4, 3):
-            with self.subTest(version=version):
-                self.node.version = version
-                self.node.disconnect()
-                watcher = self.watch(timeout=TIMEOUT / 2)
-                receiver = watcher._state._receiver
-                with client_clock(lambda real: real + TIMEOUT / 2 + 1):
-                    self.node.disconnect()
-                    self.assert_delivers(watcher)
-                self.assertIsNone(receiver.error)
-                self.done(watcher.close())
+        watcher = self.watch(timeout=TIMEOUT / 2)
+        receiver = watcher._state._receiver
+        with client_clock(lambda real: real + TIMEOUT / 2 + 1):
+            self.node.disconnect()
+            self.assert_delivers(watcher)
+        self.assertIsNone(receiver.error)
+        self.done(watcher.close())
 
     def test_blocked_watcher_fails_after_its_timeout_without_a_node(self) -> None:
         # Regression: the watcher raised `Unavailable` 30 s after its timeout.
-        for version in (4, 3):
-            with self.subTest(version=version):
-                self.node.version = version
-                watcher = self.watch()
-                # Shorten the timeout only after the setup. The event ends the long poll, which still has the old deadline.
-                watcher._state._timeout = 1.0
-                revision = self.node.write()
-                self.assertEqual(self.collect(watcher, 1), [revision])
-                self.node.is_down = True
-                self.node.disconnect()
-                try:
-                    with self.assertRaisesRegex(Unavailable, "timed out after 1 s"):
-                        self.done(watcher.next(timeout=TIMEOUT / 2))
-                    self.assertIsNotNone(watcher._state._receiver.error)
-                finally:
-                    self.done(watcher.close())
-                    self.node.is_down = False
+        watcher = self.watch()
+        # Shorten the timeout only after the setup.
+        watcher._state._timeout = 1.0
+        self.node.is_down = True
+        self.node.disconnect()
+        with self.assertRaisesRegex(Unavailable, "timed out after 1 s"):
+            self.done(watcher.next(timeout=TIMEOUT / 2))
+        self.assertIsNotNone(watcher._state._receiver.error)
 
     def test_progress_advances_the_position_after_the_events_before_it(self) -> None:
-        for version in (4, 3):
-            with self.subTest(version=version):
-                self.node.version = version
-                self.node.disconnect()
-                watcher, requests = self.watch(), self.node.count(m.WatchProgress)
-                written = [self.node.write(), self.node.write()]
-                self.node.revision += 10
-                self.assertEqual(self.done(watcher.request_progress()), self.node.revision)
-                self.assertEqual(self.node.count(m.WatchProgress) - requests, int(version == 4))
-                self.assertLess(watcher.upto, ChangePosition(written[0]))
-                self.assertEqual(self.collect(watcher, 2), written)
-                self.assertEqual(watcher.upto, ChangePosition(self.node.revision))
-                self.assert_delivers(watcher)
-                self.done(watcher.close())
+        watcher, requests = self.watch(), self.node.count(m.WatchProgress)
+        written = [self.node.write(), self.node.write()]
+        self.node.revision += 10
+        self.assertEqual(self.done(watcher.request_progress()), self.node.revision)
+        self.assertEqual(self.node.count(m.WatchProgress), requests + 1)
+        self.assertLess(watcher.upto, ChangePosition(written[0]))
+        self.assertEqual(self.collect(watcher, 2), written)
+        self.assertEqual(watcher.upto, ChangePosition(self.node.revision))
+        self.assert_delivers(watcher)
+        self.done(watcher.close())
 
     def test_rejected_progress_request_falls_back_and_keeps_the_stream(self) -> None:
         watcher = self.watch()
@@ -386,6 +363,51 @@ class Lifetimes(unittest.TestCase):
             self.assertEqual(next(watcher).revision, revision)
             self.assertEqual((self.node.count(m.WatchOpen), self.node.count(m.WatchCancel)), (1, 0))
 
+    def test_watcher_dropped_in_a_child_leaves_the_parents_stream_alone(self) -> None:
+        # Regression: the watcher's finalizer shut down the socket that the child shares with its parent.
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
+            watchers = [client.watch("k")]
+            revision = self.node.write()
+            self.assertEqual(next(watchers[0]).revision, revision)
+            Child(watchers.clear).result()
+            revision = self.node.write()
+            self.assertEqual(next(watchers[0]).revision, revision)
+            self.assertEqual((self.node.count(m.WatchOpen), self.node.count(m.WatchCancel)), (1, 0))
+
+    def test_cancelled_iteration_keeps_receiving(self) -> None:
+        # Regression: the reply to a cancelled request was discarded, so a quiet watch fell behind until it was compacted.
+        async def cancel() -> None:
+            async with aio.Client(self.node.endpoint, timeout=TIMEOUT) as client:
+                watcher = await client.watch("k")
+                waiting = asyncio.ensure_future(watcher.__anext__())
+                await eventually(lambda: self.node.streams, "the stream")
+                waiting.cancel()
+                await asyncio.wait([waiting])
+                self.node.report_progress(20)
+                await eventually(lambda: watcher.upto == ChangePosition(20), "the progress")
+
+        asyncio.run(cancel())
+
+    def test_close_ends_an_iteration_in_another_thread(self) -> None:
+        with ThreadPoolExecutor(1) as pool, Client(self.node.endpoint, timeout=TIMEOUT) as client:
+            watcher = client.watch("k")
+            events = pool.submit(lambda: list(watcher))
+            wait_for(lambda: self.node.streams, "the stream")
+            watcher.close()
+            self.assertEqual(events.result(TIMEOUT), [])
+            self.assertRaisesRegex(HoldfastError, "closed", watcher.next)
+
+    def test_watcher_polls_until_the_process_can_serve_a_stream(self) -> None:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
+            watcher = client.watch("k")
+            with mock.patch.object(_sockets, "StreamConnection", side_effect=OSError("too many open files")):
+                self.assertEqual(watcher.next(timeout=0.01), [])
+                revision = self.node.write()
+                self.assertEqual(next(watcher).revision, revision)
+                self.assertEqual(self.node.count(m.WatchOpen), 0)
+            self.assertEqual(watcher.next(timeout=0.01), [])
+            wait_for(lambda: self.node.streams, "the stream")
+
     def test_dropped_election_observer_cancels_its_stream(self) -> None:
         with Client(self.node.endpoint, timeout=TIMEOUT) as client:
             observer = client.observe("job")
@@ -398,7 +420,7 @@ class Lifetimes(unittest.TestCase):
 
     def test_queue_that_no_flow_consumes_is_bounded(self) -> None:
         state = _protocol.ConnectionState("a:1", "test", None, 0.0)
-        state.receive(encode_frame(state.hello_id, encode_body(WELCOME._replace(version=4))), 0.0)
+        state.receive(encode_frame(state.hello_id, encode_body(WELCOME)), 0.0)
         watch = m.Watch("k", ChangePosition(4), EventKind.ANY, False, False, False)
 
         def schedule(action: Any) -> None:

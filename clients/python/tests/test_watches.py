@@ -1,35 +1,29 @@
 """Watches: the core against scripted responses, and both clients on a real cluster."""
 
-import asyncio
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, repeat
 
-from fake_node import Node
 from script import BROKEN, REFUSED, Script, advance
 from support import (
     TIMEOUT,
     ClusterTest,
     cluster,
-    eventually,
-    wait_for,
 )
 
 from holdfast_client import (
     ChangePosition,
-    Client,
     Compacted,
     ConditionFailed,
     Event,
     EventKind,
-    HoldfastError,
     Item,
     KeyRange,
     Unavailable,
     aio,
 )
 from holdfast_client import _messages as m
-from holdfast_client._steps import Flow, Send, Unreachable
+from holdfast_client._frames import encode_body
+from holdfast_client._steps import Flow, Send, Unreachable, Wait
 from holdfast_client._types import RangeItem
 from holdfast_client._watches import WatchStream
 from holdfast_client.errors import Code
@@ -72,8 +66,8 @@ class Scripted(unittest.TestCase):
         self.assertEqual(list(self.stream.ready), [event(6)])
         self.assertEqual(set(self.asked_after()), {None, ChangePosition(4)})
 
-    def start_long_poll(self) -> Flow[None]:
-        """Starts a background long poll from revision 4 and returns it. The `next` call that started it times out at revision 8."""
+    def start_poll(self) -> Flow[None]:
+        """Starts a background request from revision 4 and returns it. The `next` call that started it times out at revision 8."""
         waiting = self.stream.next(2.0)
         advance(waiting)
         poll = self.script.core.spawned.pop()
@@ -82,61 +76,43 @@ class Scripted(unittest.TestCase):
         return poll
 
     def answer(self, poll: Flow[None], reply: m.Events) -> None:
-        """Delivers `reply` to a long poll. Checks that the poll ends if the reply has events, and continues otherwise."""
+        """Delivers `reply` to a background request that got no stream. Checks that the poll ends if the reply has events, and continues otherwise."""
         if reply.events:
             self.assertRaises(StopIteration, poll.send, reply)
         else:
-            self.assertIsInstance(advance(poll, reply), Send)
+            self.assertIsInstance(advance(poll, reply), Wait)
+            self.assertIsInstance(advance(poll), Send)
 
     def test_timeout_without_events_advances_the_position(self) -> None:
-        self.start_long_poll()
+        self.start_poll()
         self.assertEqual(self.stream.upto(), ChangePosition(8))
-        self.assertFalse(self.script.messages()[-1].wait)
 
     def test_progress_that_arrives_after_a_timeout_is_kept(self) -> None:
         # Regression: a timeout dropped the request, and with it the node's progress report.
-        self.answer(self.start_long_poll(), m.Events(ChangePosition(20), False, ()))
+        self.answer(self.start_poll(), m.Events(ChangePosition(20), False, ()))
         self.assertEqual(self.stream.upto(), ChangePosition(20))
 
     def test_late_reply_never_moves_the_position_back(self) -> None:
-        self.answer(self.start_long_poll(), m.Events(ChangePosition(6), False, ()))
+        self.answer(self.start_poll(), m.Events(ChangePosition(6), False, ()))
         self.assertEqual(self.stream.upto(), ChangePosition(8))
 
     def test_event_in_two_overlapping_replies_is_delivered_once(self) -> None:
-        poll, reply = self.start_long_poll(), m.Events(ChangePosition(9), False, (event(9),))
+        poll, reply = self.start_poll(), m.Events(ChangePosition(9), False, (event(9),))
         self.assertEqual(self.script.play(self.stream.next(0), [reply]), [event(9)])
         self.answer(poll, reply)
         self.assertFalse(self.stream.ready)
 
     def test_reply_that_overlaps_the_position_delivers_only_the_later_events(self) -> None:
-        poll = self.start_long_poll()
+        poll = self.start_poll()
         self.script.play(self.stream.next(0), [m.Events(ChangePosition(9), False, (event(9),))])
         self.answer(poll, m.Events(ChangePosition(10), False, (event(9), event(10))))
         self.assertEqual(list(self.stream.ready), [event(10)])
 
     def test_reply_that_overlaps_a_position_inside_a_revision_is_discarded(self) -> None:
-        poll = self.start_long_poll()
+        poll = self.start_poll()
         self.script.play(self.stream.next(0), [m.Events(ChangePosition(8, 1), True, (event(9),))])
         self.answer(poll, m.Events(ChangePosition(9), False, (event(9), event(9))))
         self.assertEqual((list(self.stream.ready), self.stream.upto()), ([], ChangePosition(8, 1)))
-
-    def test_retry_of_a_long_poll_does_not_wait_again(self) -> None:
-        # Regression: after a failover the second node waited its full 30 s, beyond the deadline, and the watch raised
-        # Unavailable.
-        self.script.play(
-            self.stream.fetch(), [BROKEN, m.Events(ChangePosition(5), False, ()), m.Events(ChangePosition(6), False, (event(6),))]
-        )
-        self.assertEqual([watch.wait for watch in self.script.messages()[-3:]], [True, False, True])
-
-    def test_outage_is_reported_one_timeout_after_the_long_poll_fails(self) -> None:
-        # Regression: the 30 s for which a node may hold a long poll were added to the deadline of the retries.
-        core = self.script.core
-        for held in (0.0, 20.0):
-            with self.subTest(held=held):
-                failed_at = core.now + held
-                with self.assertRaisesRegex(Unavailable, "timed out after 5 s"):
-                    self.script.play(self.stream.fetch(), chain([self.script.after(held, BROKEN)], repeat(REFUSED)))
-                self.assertAlmostEqual(core.now, failed_at + core.timeout)
 
     def test_time_spent_connecting_counts_against_the_timeout(self) -> None:
         core, unreachable = self.script.core, Unreachable(*REFUSED)
@@ -145,17 +121,11 @@ class Scripted(unittest.TestCase):
             self.script.play(self.stream.fetch(), chain([self.script.after(3.0, unreachable)], repeat(REFUSED)))
         self.assertAlmostEqual(core.now, until)
 
-    def test_failover_late_in_a_long_poll_gets_the_whole_timeout(self) -> None:
-        reply = m.Events(ChangePosition(6), False, (event(6),))
-        self.script.play(self.stream.fetch(), [self.script.after(29.0, BROKEN), self.script.after(4.0, REFUSED), reply])
-        self.assertEqual(list(self.stream.ready), [event(6)])
-
-    def test_long_poll_that_is_compacted_late_is_retried_from_the_current_position(self) -> None:
-        poll = self.start_long_poll()
-        self.script.core.now += 20.0
+    def test_request_that_is_compacted_late_is_retried_from_the_current_position(self) -> None:
+        poll = self.start_poll()
         retry = advance(poll, m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "compacted"))
         self.assertIsInstance(retry, Send)
-        self.assertEqual(retry.until, self.script.core.until(None))
+        self.assertEqual(retry.request, encode_body(m.Watch("k", ChangePosition(8), EventKind.ANY, False, False, False)))
 
     def test_mirror_delivers_current_keys_and_then_changes(self) -> None:
         stream = WatchStream(self.script.core, None, m.Watch(KeyRange.all(), None, EventKind.ANY, False, False, False)).mirror()
@@ -215,68 +185,6 @@ class Watches(ClusterTest):
         self.assertRaisesRegex(ConditionFailed, f"'index' still needs the changes from revision {unread}", self.client.compact, unread + 1)
         self.assertEqual(self.client.compact(last - 1, force=True), last - 1)
         self.assertEqual(self.client.compact(last), last)
-
-
-class LongPolls(unittest.TestCase):
-    """Tests against a fake node that holds each long poll until a ping follows a put, and then reports progress to revision 20."""
-
-    def setUp(self) -> None:
-        self.polls: list[m.Watch] = []
-        self.has_changed = False
-        self.node = Node(self, self.answer)
-
-    def answer(self, request: object) -> object:
-        if isinstance(request, m.Watch) and request.wait:
-            self.polls.append(request)
-            return None
-        if isinstance(request, m.Put):
-            self.has_changed = True
-            return m.PutDone(20)
-        if isinstance(request, m.Ping) and self.has_changed:
-            return m.Pong(), m.Events(ChangePosition(20), False, ())
-        return m.Events(ChangePosition(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
-
-    def test_timeouts_share_one_long_poll_and_open_no_new_connections(self) -> None:
-        # Regression: each `next` that timed out dropped its request and its connection.
-        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
-            watcher = client.watch("quiet")
-            while not self.polls:
-                watcher.next(timeout=0.01)
-            for _ in range(5):
-                self.assertEqual(watcher.next(timeout=0.01), [])
-            self.assertEqual(len(self.polls), 1)
-            self.assertLessEqual(self.node.connections, 3)
-
-    def test_cancelled_iteration_keeps_the_progress_of_its_request(self) -> None:
-        # Regression: the reply to a cancelled request was discarded, so a quiet watch fell behind until it was compacted.
-        async def cancel() -> None:
-            async with aio.Client(self.node.endpoint, timeout=TIMEOUT) as client:
-                watcher = await client.watch("quiet")
-                waiting = asyncio.ensure_future(watcher.__anext__())
-                await eventually(lambda: self.polls, "the long poll")
-                waiting.cancel()
-                await asyncio.wait([waiting])
-                await client.put("other", "x")
-                await eventually(lambda: watcher.upto == ChangePosition(20), "the progress")
-
-        asyncio.run(cancel())
-
-    def test_close_ends_an_iteration_in_another_thread(self) -> None:
-        with ThreadPoolExecutor(1) as pool, Client(self.node.endpoint, timeout=TIMEOUT) as client:
-            watcher = client.watch("quiet")
-            events = pool.submit(lambda: list(watcher))
-            wait_for(lambda: self.polls, "the long poll")
-            watcher.close()
-            self.assertEqual(events.result(TIMEOUT), [])
-            self.assertRaisesRegex(HoldfastError, "closed", watcher.next)
-
-    def test_dropped_watcher_closes_the_connection_of_its_long_poll(self) -> None:
-        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
-            watcher = client.watch("quiet")
-            while not self.polls:
-                watcher.next(timeout=0.01)
-            del watcher
-            wait_for(lambda: not client._runner._pool._busy, "the end of the long poll")
 
 
 class TaskWatches(unittest.IsolatedAsyncioTestCase):

@@ -132,7 +132,7 @@ func outcome(result any, err error) map[string]any {
 func (d *driver) execute(ctx context.Context, r request) (any, error) {
 	switch r.Do {
 	case "ping":
-		return []string{"cancel_after", "no_old_versions"}, nil
+		return []string{"cancel_after"}, nil
 	case "connect":
 		return nil, d.connect(r)
 	}
