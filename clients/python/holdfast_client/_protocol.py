@@ -124,14 +124,16 @@ class ConnectionState:
             self._outstanding[stream_id] = False
             self.submit(encode_body(WatchCancel(stream_id)), now, canceled)
 
-    def has_capacity(self, unsent: int = 0) -> bool:
-        """Whether the connection has room for another request, given that `unsent` requests are already queued.
+    def has_capacity(self, unsent: int, count: int = 1) -> bool:
+        """Whether the connection has room for `count` more requests, given that `unsent` requests are already queued.
 
-        The client uses only half of the node's limit on outstanding requests, because older nodes count blocked lock acquires
-        against that limit.
+        A node stops reading at its limit on outstanding requests, so the last slot stays free for a ping. An idle connection
+        accepts any batch.
         """
-        is_open = self.ended is None and not self.is_draining
-        return is_open and self.welcome is not None and len(self._outstanding) + unsent < self.welcome.inflight_requests_max // 2
+        if self.welcome is None or self.ended or self.is_draining:
+            return False
+        used = len(self._outstanding) + unsent
+        return used == 0 or used + count < self.welcome.inflight_requests_max
 
     def has_streams(self) -> bool:
         return bool(self._streams)

@@ -153,8 +153,8 @@ class Connection(asyncio.Protocol):
         if not self._callers and not self.state.has_streams() and not any(has_writes):
             self.close()
 
-    def has_capacity(self) -> bool:
-        return not self._is_retired and self.state.has_capacity(self._unsent_count)
+    def has_capacity(self, count: int) -> bool:
+        return not self._is_retired and self.state.has_capacity(self._unsent_count, count)
 
     def close(self) -> None:
         # Fail the outstanding requests now, because a stopped event loop never calls `connection_lost`. Watchers need the failure
@@ -318,11 +318,11 @@ class Connections:
 
     async def send(self, step: Send, cluster_id: int | None, on_welcome: Callable[[Welcome], None]) -> Any:
         """Performs a `Send` step, and returns its result. Passes a new connection's `Welcome` to `on_welcome`."""
-        key = step.address, step.lane
-        while (connection := self._find(key)) is None:
+        key, count = (step.address, step.lane), len(step.batch) or 1
+        while (connection := self._find(key, count)) is None:
             if error := await self._await_connection(key, step, cluster_id, on_welcome):
                 # A node at its connection limit still serves the connections of the other lanes.
-                others = () if error.code == Code.TIMEOUT else [self._find((step.address, lane)) for lane in Lane]
+                others = () if error.code == Code.TIMEOUT else [self._find((step.address, lane), count) for lane in Lane]
                 if (connection := next(filter(None, others), None)) is None:
                     return error
                 break
@@ -370,9 +370,9 @@ class Connections:
         if connection.state.has_lost_streams:
             self._retire_silent(connection.state.active_at)
 
-    def _find(self, key: Key) -> Connection | None:
+    def _find(self, key: Key, count: int) -> Connection | None:
         for connection in self._open_connections.get(key, ()):
-            if connection.has_capacity():
+            if connection.has_capacity(count):
                 return connection
         return None
 

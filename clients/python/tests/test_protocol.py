@@ -154,6 +154,15 @@ class ConnectionStates(unittest.TestCase):
         self.assertTrue(self.state.outgoing)
         self.assertIsNone(self.state.ended)
 
+    def test_requests_may_fill_the_window_except_for_a_ping(self) -> None:
+        # Regression: the client used half of the window, and opened twice as many connections as it needed.
+        self.handshake()
+        limit = WELCOME.inflight_requests_max
+        self.assertTrue(self.state.has_capacity(0, 2 * limit))
+        self.state.send_all([GET] * (limit - 3), 0.0)
+        room = [self.state.has_capacity(unsent, count) for unsent, count in ((0, 2), (1, 1), (0, 3), (2, 1))]
+        self.assertEqual(room, [True, True, False, False])
+
     def test_oversized_request_is_not_sent(self) -> None:
         self.handshake()
         answer = self.state.responses.pop(self.state.send(encode_body(m.Put(m.NO_SESSION, "k", b"x" * (2 << 20))), 0.0))
