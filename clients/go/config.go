@@ -1,7 +1,6 @@
 package holdfast
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -145,17 +144,19 @@ func readSecret(path string) (string, error) {
 		return "", err
 	}
 	defer file.Close()
-	line, err := bufio.NewReader(io.LimitReader(file, handshakeBytesMax)).ReadString('\n')
-	if err != nil && err != io.EOF {
+	data, err := io.ReadAll(io.LimitReader(file, handshakeBytesMax))
+	if err != nil {
 		return "", err
 	}
-	switch secret := strings.TrimPrefix(strings.TrimRight(line, "\r\n"), "\ufeff"); {
-	case secret == "":
-		return "", fmt.Errorf("the first line of %s is empty", path)
+	line, _, _ := strings.Cut(string(data), "\n")
+	switch secret := strings.TrimPrefix(strings.TrimRight(line, "\r"), "\ufeff"); {
 	case len(line) == handshakeBytesMax:
 		return "", fmt.Errorf("the first line of %s exceeds the handshake's limit of %d bytes", path, handshakeBytesMax)
-	case !utf8.ValidString(secret) || strings.ContainsRune(secret, 0):
-		return "", fmt.Errorf("the first line of %s is not UTF-8 text", path)
+	case !utf8.ValidString(secret) || slices.Contains(data, 0):
+		// UTF-16 is often valid UTF-8, and its zero bytes may all follow the first newline byte.
+		return "", fmt.Errorf("%s is not UTF-8 text; if it is UTF-16, save it as UTF-8", path)
+	case secret == "":
+		return "", fmt.Errorf("the first line of %s is empty", path)
 	default:
 		return secret, nil
 	}

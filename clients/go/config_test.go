@@ -29,6 +29,7 @@ func TestInvalidConfigurationNamesTheProblem(t *testing.T) {
 		"not a regular file": {Endpoints: valid, TokenFile: t.TempDir()},
 		"is empty":           {Endpoints: valid, TokenFile: file("\r\ntoken")},
 		"not UTF-8":          {Endpoints: valid, TokenFile: file("t\x00o\x00")},
+		"if it is UTF-16":    {Endpoints: valid, TokenFile: file("-N\nN\n\x00")}, // 中上 and a newline.
 		"exceeds":            {Endpoints: valid, TokenFile: file(strings.Repeat("t", 20000))},
 	} {
 		_, err := New(config)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
+import io
 import ipaddress
 import os
-import re
 import ssl
 from typing import NamedTuple
 
@@ -18,7 +19,7 @@ PASSWORD = 1
 TOKEN = 2
 """`PASSWORD` and `TOKEN` are the tags of the extension fields that carry credentials in the `Hello` message."""
 
-SECRET_FILE_BYTES_MAX = 64 * 1024
+SECRET_LENGTH_MAX = 64 * 1024
 
 
 class _Password(NamedTuple):
@@ -105,30 +106,26 @@ def _first_line(variable: str, reread: bool) -> str | None:
         return None
     if reread and not os.path.isfile(path):
         raise ValueError(f"{path} is not a regular file, so it can be read only once")
-    data = b""
-    # Open the secret file unbuffered, because it may be a pipe that stays open after the first line.
-    with open(path, "rb", buffering=0) as file:
-        while b"\n" not in data and len(data) < SECRET_FILE_BYTES_MAX and (chunk := file.read(SECRET_FILE_BYTES_MAX)):
-            data += chunk
     try:
-        line = re.split("[\r\n]", data.decode(_encoding_of(data)).removeprefix("\ufeff"))[0]
-    except UnicodeDecodeError:
-        raise ValueError(f"{path} is neither UTF-8 nor UTF-16; save the file as UTF-8") from None
+        line = _read_line(path)
+    except UnicodeError:
+        raise ValueError(f"{path} is neither UTF-8 nor UTF-16 with a byte order mark; save the file as UTF-8") from None
     if not line or (variable == "HOLDFAST_TOKEN_FILE" and line.isspace()):
         raise ValueError(f"{path}: the first line is empty; it must contain the password or token")
     return line
 
 
-def _encoding_of(data: bytes) -> str:
-    """Returns a secret file's encoding: UTF-8, or UTF-16 as Windows PowerShell writes it.
-
-    UTF-16 is recognized by a byte-order mark, or by the zero byte in an initial ASCII character.
-    """
-    if data[:2] == b"\xff\xfe" or data[1:2] == b"\0":
-        return "utf-16-le"
-    if data[:2] == b"\xfe\xff" or data[:1] == b"\0":
-        return "utf-16-be"
-    return "utf-8"
+def _read_line(path: str) -> str:
+    """Returns the first line of a file, which may be a pipe that stays open. Windows PowerShell writes UTF-16 with a byte order mark."""
+    with open(path, "rb") as file:
+        start = file.peek()
+        is_utf_16 = start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        with io.TextIOWrapper(file, "utf-16" if is_utf_16 else "utf-8-sig") as text:
+            line = text.readline(SECRET_LENGTH_MAX).removesuffix("\n")
+    # UTF-16 without a mark is often valid UTF-8, and its zero bytes may all follow the first newline byte.
+    if "\0" in line or (b"\0" in start and not is_utf_16):
+        raise UnicodeError("the text has zero bytes")
+    return line
 
 
 def _extension(tag: int, fields: _Password | _Token) -> bytes:

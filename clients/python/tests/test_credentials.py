@@ -97,14 +97,25 @@ class SecretFiles(InDirectory):
             with mock.patch("builtins.open", side_effect=AssertionError("the pipe was reopened")):
                 self.assertTrue(credentials.login("127.0.0.1:1").endswith(b"token"))
 
-    def test_utf_16_is_decoded_with_and_without_a_byte_order_mark(self) -> None:
-        # Regression: a file from Windows PowerShell raised UnicodeDecodeError, or its zero bytes became part of the secret.
+    def test_byte_order_mark_selects_the_encoding(self) -> None:
+        # Regression: a file from Windows PowerShell raised UnicodeDecodeError. In UTF-16, one byte of the last character is a newline.
         for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
-            for mark in ("", "\ufeff"):
-                with self.subTest(encoding=encoding, mark=mark):
-                    self.assertEqual(
-                        self.login(f"{mark}pässword\r\nmore\r\n".encode(encoding), "app"), self.login("pässword".encode(), "app")
-                    )
+            with self.subTest(encoding):
+                self.assertTrue(self.login("\ufeffpässword上\r\nmore\r\n".encode(encoding), "app").endswith("\0pässword上".encode()))
+
+    def test_utf_16_without_a_byte_order_mark_is_refused(self) -> None:
+        # In little-endian order, the third secret starts with the bytes of the line "-N".
+        for secret in ("password", "pässword\r\n", "中上\n"):
+            for encoding in ("utf-16-le", "utf-16-be", "utf-32"):
+                with self.subTest(secret=secret, encoding=encoding):
+                    self.assertRaisesRegex(ValueError, "UTF-16 with a byte order mark; save", self.login, secret.encode(encoding), "app")
+
+    def test_pipe_that_stays_open_yields_its_first_line(self) -> None:
+        os.mkfifo(path := self.path("pipe"))
+        with open(path, "r+b", buffering=0) as pipe, mock.patch.dict(os.environ, HOLDFAST_USER="", HOLDFAST_TOKEN_FILE=path):
+            for encoding in ("utf-8", "utf-16"):
+                pipe.write("token\r\n".encode(encoding))
+                self.assertTrue(Credentials(None, None, None, None, None, None).login("127.0.0.1:1").endswith(b"token"))
 
     def test_undecodable_file_is_named_with_the_remedy(self) -> None:
         self.assertRaisesRegex(ValueError, "secret is neither .* save the file as UTF-8", self.login, b"p\xe4ssword\n", "app")
