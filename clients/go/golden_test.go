@@ -78,10 +78,9 @@ func goldenRequests() map[string]request {
 		"log_produce_fingerprint": withFingerprint,
 		"log_list":                logListRequest{Prefix("or")},
 
-		"hello_version_11":            helloRequest{1, versionMax, nil, "golden", login{}},
 		"hello_version_10":            helloRequest{1, 10, nil, "golden", login{}},
-		"hello_any_cluster":           helloRequest{1, 1, nil, "golden", login{}},
-		"hello_one_cluster":           helloRequest{1, 1, &goldenCluster, "golden", login{}},
+		"hello_any_cluster":           helloRequest{versionMin, versionMax, nil, "golden", login{}},
+		"hello_one_cluster":           helloRequest{versionMin, versionMax, &goldenCluster, "golden", login{}},
 		"ping":                        emptyRequest(wire.Ping),
 		"status":                      emptyRequest(wire.Status),
 		"figures":                     emptyRequest(wire.Figures),
@@ -217,8 +216,8 @@ func goldenReplies() map[string]any {
 			{ProducerStatus: ProducerStatus{"old", 2}}, {ProducerStatus{"shop", 13}, fingerprint{goldenChecksum, true}},
 		}},
 
-		"welcome":                welcome{1, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
-		"welcome_without_leader": welcome{1, goldenCluster, 1, nil, 1_060_864, 4096, 16 << 20},
+		"welcome":                welcome{versionMax, goldenCluster, 1, leader, 1_060_864, 4096, 16 << 20},
+		"welcome_without_leader": welcome{versionMax, goldenCluster, 1, nil, 1_060_864, 4096, 16 << 20},
 		"node_status":            nodeStatus{leader, []member{{2, "127.0.0.1:7412"}, {3, "127.0.0.1:7413"}, {4, "127.0.0.1:7414"}, {5, "127.0.0.1:7415"}}},
 		"figure_list":            map[string]uint64{"history_revision": 4, "history_ms": 90_000},
 		"put_done":               uint64(12),

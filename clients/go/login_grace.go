@@ -34,7 +34,7 @@ func (g *loginGrace) accept(l login) {
 func (g *loginGrace) review(refusal *Error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	// A node itself reports a token that has just expired as unavailable.
+	// A node of release 0.1.6 reports a token that has just expired as unavailable.
 	if !g.hadJWT || refusal.Code != ErrUnauthenticated && refusal.Code != ErrUnavailable {
 		return
 	}

@@ -31,7 +31,7 @@ class LoginGrace:
 
     def review(self, refusal: Error, now: float) -> Error:
         """Makes the refusal of a handshake retryable if the grace period covers it."""
-        # A node itself reports a token that has just expired as unavailable.
+        # A node of release 0.1.6 reports a token that has just expired as unavailable.
         if not self._had_jwt or refusal.code not in (Code.UNAUTHENTICATED, Code.UNAVAILABLE):
             return refusal
         since = self._refused_at

@@ -78,10 +78,9 @@ SAMPLES = {
     "get_stale": m.Get(y.Consistency.STALE, b"city"),
     "got": m.Got(12, y.Item(2, 9, 3, 0, b"Berlin")),
     "got_nothing": m.Got(12, None),
-    "hello_any_cluster": m.Hello(1, 1, None, "golden"),
-    "hello_one_cluster": m.Hello(1, 1, CLUSTER, "golden"),
+    "hello_any_cluster": m.Hello(10, 11, None, "golden"),
+    "hello_one_cluster": m.Hello(10, 11, CLUSTER, "golden"),
     "hello_version_10": m.Hello(1, 10, None, "golden"),
-    "hello_version_11": m.Hello(1, 11, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
     "history_before": m.History(y.Consistency.LINEARIZABLE, b"city", 9, 10),
     "history_page": m.HistoryPage(
@@ -272,8 +271,8 @@ SAMPLES = {
     "watch_progress": m.WatchProgress(),
     "watch_progressed": m.WatchProgressed(12),
     "watch_on": m.Watch(y.KeyRange(b"city", b"city\x00"), y.ChangePosition(9, 2), y.EventKind.DELETED, True, True, False),
-    "welcome": m.Welcome(1, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
-    "welcome_without_leader": m.Welcome(1, CLUSTER, 1, None, 4096, 1048576, 4096, 16777216),
+    "welcome": m.Welcome(11, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
+    "welcome_without_leader": m.Welcome(11, CLUSTER, 1, None, 4096, 1048576, 4096, 16777216),
 }
 
 # Only the administrative commands of the CLI use these messages, so this client does not implement them.

@@ -106,7 +106,7 @@ class ConnectionStates(unittest.TestCase):
             self.state.check(time)
         self.assertEqual(self.state.responses.pop(read).certainty, m.Certainty.UNKNOWN)
         self.assertEqual(self.state.responses.pop(self.state.send(put, 4 * DEAD_SECONDS)).certainty, m.Certainty.NOT_DONE)
-        self.assertFalse(self.state.has_capacity())
+        self.assertFalse(self.state.has_capacity(0))
         self.state.receive(frame(read, m.Got(9, None)) + frame(first, m.PutDone(9)), 5 * DEAD_SECONDS)
         self.assertEqual(self.state.responses, {first: m.PutDone(9)})
         del self.state.responses[first]
