@@ -39,7 +39,7 @@ def new_cluster(program: str, nodes: int, flags: Sequence[str] = ()) -> Cluster:
 def raft_log_totals(cluster: Cluster, node: int) -> dict[str, int]:
     """The bytes and the entries that a node has written to its Raft log."""
     metrics = fetch(f"http://{cluster.address(node, Port.METRICS)}/metrics")
-    return {name: int(metric(metrics, f"holdfast_log_{name}_total")) for name in ("bytes", "entries")}
+    return {name: int(metric(metrics, f"holdfast_wal_{name}_total")) for name in ("bytes", "entries")}
 
 
 def name_resolver(directory: Path) -> list[str]:
