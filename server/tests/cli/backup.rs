@@ -11,7 +11,7 @@ use crate::support::{Dir, Node, SNAPSHOT, dead_endpoint, holdfast, run, run_with
 mod users;
 
 /// The golden backup file, which contains the keys `city` and `empty` and one binary key.
-const GOLDEN: &[u8] = include_bytes!("../../backup/tests/golden_backup/backup.hfb");
+const GOLDEN: &[u8] = include_bytes!("../../tools/backup/tests/golden_backup/backup.hfb");
 
 #[test]
 fn backups_are_saved_verified_and_restored_through_files_and_streams() {

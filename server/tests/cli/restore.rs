@@ -12,7 +12,7 @@ use crate::support::archive::Archive;
 use crate::support::{Node, Run, block_on, holdfast, run, run_with_input, words};
 
 /// A backup in which `city` has the lease `0x1234`, and `empty` has expired.
-const LEASED: &[u8] = include_bytes!("../../backup/tests/golden_backup/version_2.hfb");
+const LEASED: &[u8] = include_bytes!("../../tools/backup/tests/golden_backup/version_2.hfb");
 
 /// Waits until the node's current revision is restorable, and returns it with its time.
 fn catch_up(archive: &Archive, node: &Node) -> (u64, u64) {

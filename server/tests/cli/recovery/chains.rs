@@ -25,7 +25,7 @@ use crate::znodes::session::Session;
 
 /// A backup that release 0.1.3 saved after three restores in a row, each of which added 2^40.
 const RELEASED: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/backup/tests/golden_backup/restored_thrice.hfb");
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tools/backup/tests/golden_backup/restored_thrice.hfb");
 const RELEASED_CONTENTS: &str = "city\tBerlin\ncountry\tGermany\ngeneration\t4\n";
 const RELEASED_REVISION: u64 = 1_888_151_313_317_899;
 
