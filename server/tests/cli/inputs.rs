@@ -19,7 +19,9 @@ const ENCODINGS: [Encoding; 7] = [
         let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         text.encode_utf16().flat_map(u16::to_le_bytes).collect()
     }),
-    ("UTF-16 BE", |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect()),
+    ("UTF-16 BE", |text| {
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect()
+    }),
 ];
 
 /// A file that a person supplies, and a command that succeeds only if it reads the file correctly.
@@ -104,6 +106,21 @@ fn every_file_is_read_in_every_encoding_and_from_a_pipe() {
     assert!(failures.is_empty(), "{}", failures.concat());
 }
 
+#[test]
+fn utf16_without_a_byte_order_mark_is_refused_by_name() {
+    let node = Node::start();
+    for input in inputs(&node) {
+        let bytes: Vec<u8> = input.text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        node.files().write("input", bytes);
+        let refused = input.run(&node, "input", b"");
+        assert!(
+            refused.code != Some(0) && refused.stderr.contains("UTF-"),
+            "{}: {refused:?}",
+            input.name
+        );
+    }
+}
+
 /// Regression test: the configuration, the contexts and a transaction were read until memory ran out.
 #[test]
 fn oversized_file_is_rejected_for_its_size() {
@@ -173,7 +190,6 @@ fn ambiguous_value_names_the_cause() {
     }
 }
 
-/// Released programs keep the whitespace of a password, so it must not be trimmed.
 #[test]
 fn whitespace_stays_part_of_a_password_and_causes_a_warning() {
     let node = Node::start();

@@ -11,6 +11,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// The size limit of a configuration file, a credentials file or a CA bundle.
 pub const FILE_MIB_MAX: u32 = 16;
 /// The size limit of a file of encryption keys or JWT keys, which is enough for thousands of keys.
@@ -53,12 +55,15 @@ pub enum TextError {
         /// The first invalid byte.
         byte: u8,
     },
-    /// The file looks like UTF-16 but is invalid, for example because it was truncated.
+    /// The file is marked as UTF-16 but is invalid, for example because it was truncated.
     #[error(
         "the file starts with a UTF-16 byte order mark but is not valid UTF-16; save the file as \
          UTF-8"
     )]
     NotUtf16,
+    /// The file starts like UTF-16, but has no byte order mark.
+    #[error("the file looks like UTF-16 without a byte order mark; save the file as UTF-8")]
+    UnmarkedUtf16,
     /// The file starts with a UTF-32 byte order mark.
     #[error("the file is UTF-32; save the file as UTF-8")]
     Utf32,
@@ -111,19 +116,20 @@ pub fn normalize(text: &str) -> String {
     text.split_inclusive('\n').map(|line| line.trim_start_matches(BYTE_ORDER_MARK)).collect()
 }
 
-/// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell. A byte order mark is optional.
-#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
+/// Decodes UTF-8, or UTF-16 with a byte order mark, as `>` writes it in Windows PowerShell.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    // If there is no byte order mark, assume that the file starts with an ASCII character. In
-    // UTF-16, that character has one zero byte, whose position gives the byte order.
-    match bytes {
-        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => Err(TextError::Utf32),
-        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes),
-        _ => decode_utf8(bytes),
+    match (bytes, Encoding::for_bom(bytes)) {
+        ([0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..], _) => Err(TextError::Utf32),
+        (_, Some((encoding, mark_bytes))) if encoding == UTF_8 => decode_utf8(&bytes[mark_bytes..]),
+        (_, Some((utf16, mark_bytes))) => {
+            let text =
+                utf16.decode_without_bom_handling_and_without_replacement(&bytes[mark_bytes..]);
+            text.map(String::from).ok_or(TextError::NotUtf16)
+        }
+        // UTF-16 in an alphabetic script is often valid UTF-8, in which every other byte is a
+        // control character. Later zero bytes prove nothing: they separate the words in `/proc`.
+        ([first, second, ..], None) if *first.min(second) < b'\t' => Err(TextError::UnmarkedUtf16),
+        (_, None) => decode_utf8(bytes),
     }
 }
 
@@ -165,13 +171,6 @@ fn decode_utf8(bytes: &[u8]) -> Result<String, TextError> {
     Ok(text.to_owned())
 }
 
-fn decode_utf16(bytes: &[u8], order: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| order(*pair)).collect();
-    let text = String::from_utf16(&units).map_err(|_| TextError::NotUtf16)?;
-    if rest.is_empty() { Ok(text) } else { Err(TextError::NotUtf16) }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -195,12 +194,22 @@ mod tests {
             marked(&[0xEF, 0xBB, 0xBF], TEXT.as_bytes()),
             marked(&[0xFF, 0xFE], &little),
             marked(&[0xFE, 0xFF], &big),
-            little,
-            big,
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
         }
         assert_eq!(decode(b"").as_deref(), Ok(""));
+    }
+
+    #[test]
+    #[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
+    fn utf16_without_a_byte_order_mark_is_refused_by_name() {
+        for text in [TEXT, "Иван:secret\n"] {
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let bytes: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+                assert_eq!(decode(&bytes), Err(TextError::UnmarkedUtf16), "{bytes:x?}");
+            }
+        }
+        assert_eq!(decode(b"etcd\0--name\0a\0").as_deref(), Ok("etcd\0--name\0a\0"));
     }
 
     /// Regression test: the error "stream did not contain valid UTF-8" gave neither the position
@@ -250,7 +259,7 @@ mod tests {
 
     #[test]
     fn truncated_utf16_is_rejected() {
-        let mut bytes = utf16(u16::to_le_bytes);
+        let mut bytes = [vec![0xFF, 0xFE], utf16(u16::to_le_bytes)].concat();
         bytes.pop();
         assert_eq!(decode(&bytes), Err(TextError::NotUtf16));
         assert_eq!(decode(&[0xFF, 0xFE, 0x00, 0xD8]), Err(TextError::NotUtf16));

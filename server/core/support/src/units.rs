@@ -5,25 +5,14 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 const SIZE_FORMS: &str = "a size in bytes, such as 65536, 64KiB, 256MiB or 1GiB";
 const DURATION_FORMS: &str = "a duration with a unit, such as 500ms, 10s, 5m, 1h or 7d";
 const COMMA: &str = "a comma can separate decimals or thousands; use a decimal point, or no comma";
 
 /// The prefixes of sizes, from the first power of 1,000 or 1,024 upward.
 const SIZE_PREFIXES: [char; 4] = ['K', 'M', 'G', 'T'];
-
-const MS: u64 = 1_000_000;
-/// The spellings of each unit of time, and its length in nanoseconds.
-const TIME_UNITS: [(&[&str], u64); 8] = [
-    (&["ns"], 1),
-    (&["us", "\u{b5}s", "\u{3bc}s"], 1_000),
-    (&["ms", "msec", "millisecond", "milliseconds"], MS),
-    (&["s", "sec", "secs", "second", "seconds"], 1_000 * MS),
-    (&["m", "min", "mins", "minute", "minutes"], 60_000 * MS),
-    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000 * MS),
-    (&["d", "day", "days"], 86_400_000 * MS),
-    (&["w", "week", "weeks"], 604_800_000 * MS),
-];
 
 /// Parses a size. A fraction is rounded down to whole bytes.
 ///
@@ -62,7 +51,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
             _ => return Err(SIZE_FORMS.to_owned()),
         }
     };
-    let (bytes, _) = multiply(number, factor).ok_or(SIZE_FORMS)?;
+    let bytes = multiply(number, factor).ok_or(SIZE_FORMS)?;
     u64::try_from(bytes).map_err(|_| because("the value is too large"))
 }
 
@@ -78,47 +67,37 @@ pub fn format_bytes(bytes: u64) -> String {
     }
 }
 
-/// Parses a duration of whole milliseconds: `0`, or numbers with units in descending order, such as
-/// `90s`, `1.5h`, `1h30m` or `15 minutes`. Java's spelling of times, `PT1H30M`, is accepted too.
+/// Parses a duration of whole milliseconds: `0`, numbers with units in descending order, such as
+/// `90s`, `1.5h`, `1h30m` or `15 minutes`, or ISO 8601, such as `PT1H30M`. Only the last number may
+/// have a fraction, and only with hours or a smaller unit.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let because = |cause: &str| format!("{DURATION_FORMS} ({cause})");
-    let too_precise = || because("the resolution is 1ms");
+    let months = || because("months and years vary in length; use days, or `m` for minutes");
     let text = text.trim();
-    let text = text.strip_prefix("PT").map_or_else(|| text.to_owned(), str::to_lowercase);
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     if text.contains(',') {
         return Err(because(COMMA));
     }
-    let (mut rest, mut total_ns, mut previous_ns) = (text.as_str(), 0_u128, u64::MAX);
-    while !rest.is_empty() || previous_ns == u64::MAX {
-        let (number, unit, after) = split_term(rest).ok_or(DURATION_FORMS)?;
-        let lower = unit.to_lowercase();
-        if unit == "M" || ["mo", "month", "months", "y", "year", "years"].contains(&&*lower) {
-            return Err(because("months and years vary in length; use days, or `m` for minutes"));
-        }
-        if unit.is_empty() {
-            return Err(DURATION_FORMS.to_owned());
-        }
-        let unit = TIME_UNITS.iter().find(|(names, _)| names.contains(&lower.as_str()));
-        let unit_ns = unit.ok_or(DURATION_FORMS)?.1;
-        if unit_ns >= previous_ns {
-            return Err(because("each unit may appear once, with the largest first"));
-        }
-        let (ns, is_exact) = multiply(number, unit_ns).ok_or(DURATION_FORMS)?;
-        if !is_exact {
-            return Err(too_precise());
-        }
-        (rest, total_ns, previous_ns) = (after, total_ns.saturating_add(ns), unit_ns);
+    if !text.starts_with('P') && text.split(|it: char| !it.is_alphabetic()).any(|it| it == "M") {
+        return Err(months());
     }
-    let ms = u64::try_from(total_ns / u128::from(MS));
-    let ms = ms.map_err(|_| because("the value is too large"))?;
-    if total_ns.is_multiple_of(MS.into()) {
-        Ok(Duration::from_millis(ms))
-    } else {
-        Err(too_precise())
+    let span: Span = text.to_lowercase().parse().map_err(|_| DURATION_FORMS)?;
+    let length = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| months())?;
+    let length = Duration::try_from(length).map_err(|_| DURATION_FORMS)?;
+    if !length.subsec_nanos().is_multiple_of(1_000_000) {
+        return Err(because("the resolution is 1ms"));
     }
+    Ok(length)
+}
+
+/// Like [`parse_duration`], but also accepts the other forms of Go, such as `.5s` and `1.5h30m`.
+pub fn parse_go_duration(text: &str) -> Result<Duration, String> {
+    let Some((number, unit, rest)) = split_term(text.trim()) else { return parse_duration(text) };
+    let zero = if number.starts_with('.') { "0" } else { "" };
+    let first = parse_duration(&format!("{zero}{number}{}", unit.replace('\u{3bc}', "u")))?;
+    if rest.is_empty() { Ok(first) } else { Ok(first.saturating_add(parse_go_duration(rest)?)) }
 }
 
 /// Splits `text` into a number, the letters that follow it, and the rest.
@@ -129,14 +108,13 @@ fn split_term(text: &str) -> Option<(&str, &str, &str)> {
     (!number.is_empty()).then(|| (number, &rest[..rest.len() - after.len()], after.trim_start()))
 }
 
-/// Multiplies a decimal number by `factor`. Returns the product, and whether it is exact.
-fn multiply(number: &str, factor: u64) -> Option<(u128, bool)> {
+/// Multiplies a decimal number by `factor`, and rounds the product down.
+fn multiply(number: &str, factor: u64) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let part = fraction.parse::<u128>().ok()?.checked_mul(factor.into())?;
     let whole = if whole.is_empty() { 0 } else { whole.parse::<u128>().ok()? };
-    let product = whole.checked_mul(factor.into())?.checked_add(part / scale)?;
-    Some((product, part.is_multiple_of(scale)))
+    whole.checked_mul(factor.into())?.checked_add(part / scale)
 }
 
 #[cfg(test)]
@@ -188,7 +166,9 @@ mod tests {
         }
         for (text, ms) in [
             ("0", 0),
-            (".5s", 500),
+            ("1.5s", 1_500),
+            ("15 minutes", 900_000),
+            ("PT1H30M", 5_400_000),
             ("2000\u{b5}s", 2),
             ("PT1M30S", 90_000),
             (" 1H\r", 3_600_000),
@@ -201,6 +181,25 @@ mod tests {
         assert!(parse_duration("1500us").unwrap_err().contains("resolution"));
         assert!(parse_duration("5M").unwrap_err().contains("`m` for minutes"));
         assert!(parse_duration("6mo").unwrap_err().contains("use days"));
+    }
+
+    #[test]
+    fn go_durations_may_have_a_fraction_in_any_term() {
+        for (text, ms) in
+            [("0", 0), (".5s", 500), ("1.5h30m", 7_200_000), ("1m.5s", 60_500), ("2000\u{3bc}s", 2)]
+        {
+            assert_eq!(parse_go_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for bad in ["", "10", "-1s", "1h30", "1,5s", "1h-5m", "5M"] {
+            assert!(parse_go_duration(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn negative_and_calendar_durations_are_rejected() {
+        for bad in ["1h ago", "-PT1H", "P1M", "1y", "1.5d"] {
+            assert!(parse_duration(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

@@ -27,7 +27,6 @@ pub(crate) struct WallTime {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 enum TrustedClock {
     Cluster,
-    #[value(alias = "follower")]
     Agent,
 }
 
@@ -82,18 +81,9 @@ mod tests {
             ("2023-11-14T20:43:20-0130", NOW_MS),
             ("2023-11-14 22:13:20 UTC", NOW_MS),
             (&format_time(NOW_MS + 7), NOW_MS + 7),
-            ("2023-11-14 23:13:20 +0100", NOW_MS),
             ("2023-11-14 23:13:20+01", NOW_MS),
-            ("2023-11-14 22:13:20 +0000 UTC", NOW_MS),
-            ("2023-11-14 23:13:20.5 +0100 CET", NOW_MS + 500),
             ("2023-11-14T22:13:20,250000000+00:00", NOW_MS + 250),
-            ("2023-11-14 22:13:20 GMT", NOW_MS),
             ("2023-11-14T22:13Z", NOW_MS - 20_000),
-            ("Tue Nov 14 22:13:20 UTC 2023", NOW_MS),
-            ("Sat Nov  4 10:13:20 PM UTC 2023", NOW_MS - 864_000_000),
-            ("Tue, 14 Nov 2023 17:13:20 -0500", NOW_MS),
-            ("@1700000000", NOW_MS),
-            ("@1700000000.123456789", NOW_MS + 123),
             ("15 minutes ago", NOW_MS - 900_000),
             ("1h30m ago", NOW_MS - 5_400_000),
             ("90s ago", NOW_MS - 90_000),
@@ -107,11 +97,11 @@ mod tests {
     fn ambiguous_and_impossible_times_are_rejected() {
         for (text, problem) in [
             ("2023-11-14 22:13:20", "no zone"),
-            ("2023-11-14 22:13:20 CET", "`CET` is ambiguous"),
-            ("Tue Nov 14 22:13:20 2023", "no zone"),
+            ("2023-11-14 22:13:20 CET", "a time with a zone"),
+            ("Tue Nov 14 22:13:20 UTC 2023", "expected a time"),
             ("2023-11-14 10:13:20 PM UTC", "expected a time"),
             ("2023-11-14 22:13:20 GMT+1", "expected a time"),
-            ("@1700000000000", "seconds since 1970"),
+            ("@1700000000000", "expected a time"),
             ("2 months ago", "use days"),
             ("2023-11-14", "expected a time"),
             ("2023-02-30T00:00:00Z", "expected a time"),

@@ -170,9 +170,7 @@ impl PasswordArgs {
             }
             first
         };
-        // Warn about control characters, which suggest that the password file is UTF-16 and was
-        // decoded wrongly. Without a byte-order mark, UTF-16 is detected only if the text starts
-        // with a Latin-1 character.
+        // Control characters suggest that the password file is UTF-16 without a byte order mark.
         if password.contains(char::is_control) {
             warn("the new password contains control characters; check its encoding");
         } else if password.trim() != password {

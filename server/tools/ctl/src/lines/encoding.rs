@@ -1,5 +1,7 @@
 //! Recognizes the encoding of an input by its first bytes.
 
+use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
+
 use crate::outcome::Failure;
 
 /// How many bytes [`Encoding::of`] needs, unless the first line is shorter.
@@ -10,8 +12,8 @@ pub(crate) const START_BYTES: usize = 4;
 pub(crate) enum Encoding {
     /// UTF-8, or arbitrary bytes.
     Bytes,
-    /// UTF-16, with the function that reads a code unit in the input's byte order.
-    Utf16(fn([u8; 2]) -> u16),
+    /// UTF-16, in the given byte order.
+    Utf16(&'static encoding_rs::Encoding),
 }
 
 impl Encoding {
@@ -19,7 +21,6 @@ impl Encoding {
     ///
     /// UTF-16 without a byte order mark is refused instead of converted, because it may be binary
     /// data.
-    #[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
     pub(crate) fn of(start: &[u8], name: &str) -> Result<Encoding, Failure> {
         let refuse = |encoding: &str| {
             let failure = Failure::usage(format!("{name} looks like {encoding}"));
@@ -30,8 +31,9 @@ impl Encoding {
             [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] | [1..=255, 0, 0, 0] | [0, 0, 0, 1..=255] => {
                 refuse("UTF-32")
             }
-            [0xFF, 0xFE, ..] => Ok(Encoding::Utf16(u16::from_le_bytes)),
-            [0xFE, 0xFF, ..] => Ok(Encoding::Utf16(u16::from_be_bytes)),
+            _ if let Some((encoding, _)) = encoding_rs::Encoding::for_bom(start) => {
+                Ok(if encoding == UTF_8 { Encoding::Bytes } else { Encoding::Utf16(encoding) })
+            }
             [1..=255, 0, 1..=255, 0] | [1..=255, 0, b'\n'] | [0, 1..=255, 0, 1..=255] => {
                 refuse("UTF-16 without a byte order mark")
             }
@@ -41,18 +43,25 @@ impl Encoding {
     }
 }
 
+/// Returns `None` if `bytes` are not valid in `encoding`. If they are cut, they may end within a
+/// character, which is dropped.
+pub(super) fn decode(
+    encoding: &'static encoding_rs::Encoding,
+    bytes: &[u8],
+    is_cut: bool,
+) -> Option<String> {
+    let mut decoder = encoding.new_decoder_without_bom_handling();
+    let mut text =
+        String::with_capacity(decoder.max_utf8_buffer_length_without_replacement(bytes.len())?);
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, !is_cut);
+    (result == DecoderResult::InputEmpty).then_some(text)
+}
+
 /// Returns whether the start of an input is UTF-16 text with a line feed. Text in UTF-8 never is,
 /// because that line feed has a zero byte.
-#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
 fn has_utf16_lines(start: &[u8]) -> bool {
-    [u16::from_le_bytes, u16::from_be_bytes].into_iter().any(|unit| {
-        let units = start.as_chunks().0.iter().map(|bytes| unit(*bytes));
-        // The start may end within a surrogate pair.
-        let mut text = char::decode_utf16(units.clone().chain([0xDC00])).collect::<Vec<_>>();
-        text.pop();
-        units.clone().any(|it| it == u16::from(b'\n'))
-            && text
-                .iter()
-                .all(|it| it.as_ref().is_ok_and(|it| it.is_whitespace() || !it.is_control()))
+    let mut texts = [UTF_16LE, UTF_16BE].into_iter().filter_map(|it| decode(it, start, true));
+    texts.any(|text| {
+        text.contains('\n') && text.chars().all(|it| it.is_whitespace() || !it.is_control())
     })
 }

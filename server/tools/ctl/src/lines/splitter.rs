@@ -4,8 +4,9 @@
 use std::mem;
 
 use bytes::Bytes;
+use encoding_rs::UTF_16LE;
 
-use super::encoding::Encoding;
+use super::encoding::{Encoding, decode};
 use crate::outcome::Failure;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -64,7 +65,10 @@ impl Splitter {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> usize {
         let (ending, unit_bytes) = match self.encoding {
             Encoding::Bytes => (memchr::memchr(b'\n', bytes), 1),
-            Encoding::Utf16(unit) => (bytes.iter().position(|byte| self.ends_with(unit, *byte)), 2),
+            Encoding::Utf16(order) => {
+                let line_feed = if order == UTF_16LE { *b"\n\0" } else { *b"\0\n" };
+                (bytes.iter().position(|byte| self.ends_with(line_feed, *byte)), 2)
+            }
         };
         let count = ending.map_or(bytes.len(), |ending| ending + 1);
         // A byte order mark, a line ending and a cut character fit beside a line at the limit.
@@ -91,8 +95,8 @@ impl Splitter {
             mem::replace(self, Splitter::new(self.encoding, self.limit));
         let mut line = match encoding {
             Encoding::Bytes => kept,
-            Encoding::Utf16(unit) => match to_utf8(&kept, unit, is_cut) {
-                Some(line) => line,
+            Encoding::Utf16(order) => match decode(order, &kept, is_cut) {
+                Some(line) => line.into_bytes(),
                 None => return Err(Failure::failed(format!("{} is not valid UTF-16", name()))),
             },
         };
@@ -123,20 +127,12 @@ impl Splitter {
         Ok(Line { value, oversized: limit.oversized, has_ending })
     }
 
-    /// Adds a byte of UTF-16, and returns whether it completes a line feed.
-    fn ends_with(&mut self, unit: fn([u8; 2]) -> u16, byte: u8) -> bool {
+    /// Adds a byte of UTF-16, and returns whether it completes the code unit `wanted`.
+    fn ends_with(&mut self, wanted: [u8; 2], byte: u8) -> bool {
         let Some(first) = self.half_unit.take() else {
             self.half_unit = Some(byte);
             return false;
         };
-        unit([first, byte]) == u16::from(b'\n')
+        [first, byte] == wanted
     }
-}
-
-/// Returns `None` if `bytes` are not valid UTF-16. A line that `is_cut` may end within a character.
-fn to_utf8(bytes: &[u8], unit: fn([u8; 2]) -> u16, is_cut: bool) -> Option<Vec<u8>> {
-    let (units, []) = bytes.as_chunks() else { return None };
-    let mut units: Vec<u16> = units.iter().copied().map(unit).collect();
-    units.pop_if(|last| is_cut && (0xD800..0xDC00).contains(last));
-    String::from_utf16(&units).ok().map(String::into_bytes)
 }
