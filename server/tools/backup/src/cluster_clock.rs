@@ -1,6 +1,6 @@
 //! The cluster time, in which keys and tokens expire. It can be far from this machine's clock.
 
-use client::Client;
+use client::{Client, Error};
 use protocol::{Request, Response};
 use support::clock::Clock;
 
@@ -12,12 +12,14 @@ pub(crate) struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// Reads the cluster time. Uses the local clock if the cluster's release does not report it.
+    /// Reads the cluster time.
     pub(crate) async fn read(client: &Client) -> client::Result<ClusterClock> {
         let response = client.call(Request::Figures).await?;
         let figures = if let Response::Figures(figures) = response { figures } else { Vec::new() };
-        let (reported, elapsed) = (figures.iter().find(|it| it.name == "clock_ms"), Clock::start());
-        Ok(ClusterClock { start_ms: reported.map_or(elapsed.wall_ms(), |it| it.value), elapsed })
+        let Some(clock) = figures.iter().find(|it| it.name == "clock_ms") else {
+            return Err(Error::UnexpectedReply { problem: "the node reports no time".to_owned() });
+        };
+        Ok(ClusterClock { start_ms: clock.value, elapsed: Clock::start() })
     }
 
     /// The cluster time, in milliseconds since the Unix epoch.

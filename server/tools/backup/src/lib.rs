@@ -40,6 +40,7 @@ mod figures;
 mod fold;
 mod follow;
 mod format;
+mod forming;
 mod import;
 mod interrupt;
 mod keygen;

@@ -7,17 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, KeyRange};
-use ctl::connect::{escaped, needs_upgrade};
+use ctl::connect::escaped;
 use ctl::outcome::Failure;
-use ctl::timing::POLL_INTERVAL;
 use protocol::{ErrorCode, LogAction, LogStatus};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
 
 pub(crate) use self::decoder::{LogDecoder, Part};
 pub(crate) use self::restorer::LogRestorer;
 use self::restorer::explain;
 pub(crate) use self::summary::{LogSummary, describe, stored_size};
+use crate::forming::retry_while_forming;
 use crate::preflight::{PreflightArgs, nothing_restored, require_write};
 
 mod decoder;
@@ -30,12 +29,9 @@ const CONCURRENT_LOGS: usize = 64;
 const MANAGE_HINT: &str = "restoring a log needs the permissions `read`, `write` and `manage` on \
     its name; an administrator can add them with `holdfast role grant`";
 
-/// Lists the logs whose names are in `names`. A release without logs has none.
+/// Lists the logs whose names are in `names`.
 pub(crate) async fn list(client: &Client, names: KeyRange) -> client::Result<Vec<LogStatus>> {
-    match client.logs(names).await {
-        Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
-        logs => logs,
-    }
+    retry_while_forming(client.timeout(), || client.logs(names.clone())).await
 }
 
 /// Counts the cluster's logs.
@@ -88,18 +84,12 @@ pub(crate) async fn require_support(
     name: &Bytes,
     wait: Duration,
 ) -> Result<(), Failure> {
-    let (log, begun) = (client.log(name.clone()), Instant::now());
-    loop {
-        let Err(error) = log.write(vec![LogAction::Trim { before: 0 }]).await else {
-            return Ok(());
-        };
-        // An interrupted restore has left this log unavailable.
-        if error.code() == ErrorCode::ConditionFailed {
-            return Ok(());
+    let log = client.log(name.clone());
+    match retry_while_forming(wait, || log.write(vec![LogAction::Trim { before: 0 }])).await {
+        // A log that an interrupted restore has left unavailable fails the condition.
+        Err(error) if error.code() != ErrorCode::ConditionFailed => {
+            Err(nothing_restored(explain(name, error)))
         }
-        if error.code() != ErrorCode::UpgradePending || begun.elapsed() >= wait {
-            return Err(nothing_restored(explain(name, error)));
-        }
-        sleep(POLL_INTERVAL).await;
+        _ => Ok(()),
     }
 }

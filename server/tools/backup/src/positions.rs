@@ -1,18 +1,17 @@
-//! Advances the counter of record positions past records that come from another cluster.
+//! Advances the counter of positions past the numbered keys that come from another cluster.
 //!
-//! The leader places an append after the stored records of its prefix, but the counter only rises
-//! with such an append. If the copied records were trimmed first, positions would fall behind the
-//! readers. A command that copies records therefore raises the counter to that of the source, whose
-//! records may all be trimmed already. It restores an empty temporary log, which no watch of keys
-//! sees. A cluster without logs gets one append to a temporary prefix instead.
+//! The leader numbers a new key above the stored keys of its prefix, but the counter only rises
+//! with such a write. If the copied keys were deleted first, numbers would fall behind the readers.
+//! A command that copies keys therefore raises the counter to that of the source, whose keys may
+//! all be deleted already. It restores an empty temporary log, which no watch of keys sees. If
+//! that log cannot have a name, it puts one numbered key under a temporary prefix instead.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, KeyRange, Lifetime, Operation, Session};
-use ctl::connect::needs_upgrade;
 use ctl::outcome::Failure;
-use protocol::{ErrorCode, LogAction, SEQUENTIAL_DIGITS, is_log_name, record_key, record_position};
+use protocol::{ErrorCode, LogAction, SEQUENTIAL_DIGITS, is_log_name, key_number, numbered_key};
 use support::clock::Clock;
 
 use crate::{RETRY_TIMEOUT, logs};
@@ -24,7 +23,7 @@ const REUSE_HINT: &str = "correct the cause, or pass --allow-position-reuse if n
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct PositionArgs {
     /// Continue if the cluster cannot advance its positions past the source's; readers of the
-    /// source may then miss new records and messages
+    /// source may then miss new numbered keys and messages
     #[arg(long)]
     allow_position_reuse: bool,
 }
@@ -32,7 +31,7 @@ pub struct PositionArgs {
 /// The highest positions that the source cluster of a copy had assigned.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopiedPositions {
-    /// The source's counter, or the highest copied key that has the form of a record.
+    /// The source's counter, or the highest copied key that has the form of a numbered key.
     highest: u64,
     /// The source's revision, which numbers its sequential keys.
     revision: u64,
@@ -44,7 +43,7 @@ impl CopiedPositions {
     pub(crate) fn add(&mut self, key: &[u8]) {
         let position = key
             .split_last_chunk::<SEQUENTIAL_DIGITS>()
-            .and_then(|(_, digits)| record_position(b"", digits));
+            .and_then(|(_, digits)| key_number(b"", digits));
         if let Some(position) = position
             && position > self.highest
             && position < state::copied_position_limit(Clock::start().wall_ms())
@@ -99,16 +98,14 @@ impl CopiedPositions {
         let Some(revision) = self.revision_behind(client, parent).await? else { return Ok(()) };
         let highest = self.highest.max(self.revision);
         let session = client.session(RETRY_TIMEOUT, "advance positions").await?;
-        let appended = match restore_empty_log(&session, parent, highest).await {
+        let advanced = match restore_empty_log(&session, parent, highest).await {
             // Watchers see the temporary keys, so a source that has no positions does not get them.
-            Ok(false) if self.highest > revision => self.append_after(&session, parent).await,
+            Ok(false) if self.highest > revision => self.put_numbered_after(&session, parent).await,
             restored => restored.map(drop),
         };
         // The keys belong to the session. If the close fails, they expire with it.
         session.close().await.ok();
-        match appended {
-            // A release without appends has no positions.
-            Err(error) if needs_upgrade(&error) => Ok(()),
+        match advanced {
             // The cluster's clock is behind, a quota is full, or the user lacks a permission.
             Err(error)
                 if matches!(
@@ -124,7 +121,7 @@ impl CopiedPositions {
                 let message = format!("cannot advance the positions past {highest}: {error}");
                 Err(Failure::failed(message).hint(REUSE_HINT))
             }
-            appended => Ok(appended?),
+            advanced => Ok(advanced?),
         }
     }
 
@@ -138,12 +135,16 @@ impl CopiedPositions {
         Ok((revision < highest).then_some(revision))
     }
 
-    async fn append_after(self, session: &Session, parent: &[u8]) -> Result<(), client::Error> {
+    async fn put_numbered_after(
+        self,
+        session: &Session,
+        parent: &[u8],
+    ) -> Result<(), client::Error> {
         let prefix = [parent, format!(".holdfast-positions-{}/", session.id()).as_bytes()].concat();
         let life = Lifetime::Session(session.id());
-        let copy = Operation::put_for(life, record_key(&prefix, self.highest), "");
+        let copy = Operation::put_for(life, numbered_key(&prefix, self.highest), "");
         session.transaction([copy]).await?;
-        session.append_transaction([Operation::put_sequential(life, prefix, "")]).await.map(drop)
+        session.transaction([Operation::put_numbered(life, prefix, "")]).await.map(drop)
     }
 }
 
@@ -155,7 +156,7 @@ fn temporary_log(parent: &[u8]) -> Option<Bytes> {
 }
 
 /// Raises the counter to `position` by restoring and deleting a log that ends there. Returns
-/// `false` if the cluster has no logs, or `parent` yields no unused name.
+/// `false` if `parent` yields no unused name.
 async fn restore_empty_log(
     session: &Session,
     parent: &[u8],
@@ -164,9 +165,7 @@ async fn restore_empty_log(
     let Some(name) = temporary_log(parent) else { return Ok(false) };
     let log = session.log(name);
     let id = match log.write(vec![LogAction::BeginRestore { replace: false }]).await {
-        Err(error) if needs_upgrade(&error) || error.code() == ErrorCode::NotEmpty => {
-            return Ok(false);
-        }
+        Err(error) if error.code() == ErrorCode::NotEmpty => return Ok(false),
         begun => begun?.0,
     };
     let finish = LogAction::FinishRestore { id, deleted: position, floor: 0 };

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use client::{Client, KeyRange, Operation};
-use ctl::connect::{ConnectArgs, escaped, needs_upgrade};
+use ctl::connect::{ConnectArgs, escaped};
 use ctl::outcome::Failure;
 use protocol::{ErrorCode, LogRetention, QuotaScope, QuotaStatus, Tally};
 use state::{Amount, RELEASE_0_2_LEVEL};
@@ -94,7 +94,6 @@ impl Preflight {
         let value_bytes_max = bulk.value_bytes_max().await?;
         let quotas = match bulk.quotas().await {
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
-            Err(error) if needs_upgrade(&error) => Some(Vec::new()),
             quotas => Some(quotas?),
         };
         let of_prefixes = |quotas: Vec<QuotaStatus>| {

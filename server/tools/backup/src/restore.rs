@@ -10,15 +10,13 @@ use ctl::access::ReservedKeys;
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
-use ctl::timing::POLL_INTERVAL;
 use ctl::tree::count_znodes;
-use protocol::{ErrorCode, Quota, Tally};
+use protocol::{ErrorCode, Quota};
 use serde_json::json;
 use state::{CounterSource, RESERVED_KEYS, RESTORE_MARKER};
 use support::text::counted;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
 
 use self::survey::Survey;
 use crate::archive::{ClusterArgs, Folded};
@@ -28,6 +26,7 @@ use crate::figures::NodeFigures;
 use crate::format::{
     BackupError, KeyRecord, LeaseRecord, Omissions, Reader, Record, Totals, Writer,
 };
+use crate::forming::retry_while_forming;
 use crate::import::{ImportScope, ImportTarget, Importer, Unfinished, importer_client, marker_key};
 use crate::interrupt::{Interrupts, Stage, with_restart_hint};
 use crate::live::{self, LiveArgs};
@@ -303,17 +302,9 @@ async fn begin_import(
 /// Raises the revision and fencing token counters of an empty cluster to at least `number`, and
 /// returns the new revision.
 async fn bump_revision(client: &Client, number: u64) -> Result<u64, Failure> {
-    let begun = Instant::now();
-    let error = loop {
-        match client.jump_ahead(number).await {
-            Ok(revision) => return Ok(revision),
-            // A new cluster refuses to advance its revision and token counters until all its
-            // members have connected, so retry.
-            Err(error) if is_cluster_forming(&error) && begun.elapsed() < client.timeout() => {
-                sleep(POLL_INTERVAL).await;
-            }
-            Err(error) => break error,
-        }
+    let error = match retry_while_forming(client.timeout(), || client.jump_ahead(number)).await {
+        Ok(revision) => return Ok(revision),
+        Err(error) => error,
     };
     if let Error::Refused(rejection) = &error
         && rejection.code == ErrorCode::NotEmpty
@@ -334,10 +325,6 @@ async fn not_empty(client: &Client, contents: &str) -> client::Result<Failure> {
     let hint = if is_unused { UNFINISHED_HINT } else { NOT_EMPTY_HINT };
     let message = format!("{contents}; a backup can be restored only into an empty cluster");
     Ok(Failure::new(Exit::ConditionFalse, message).hint(hint))
-}
-
-fn is_cluster_forming(error: &Error) -> bool {
-    error.code() == ErrorCode::UpgradePending
 }
 
 /// Restores everything except the reserved keys. Returns those of users and roles, and the quotas.
@@ -504,7 +491,6 @@ impl<'a> Restorer<'a> {
         self.done.add_key(&record);
         let (session, now_ms) = (self.session.clone(), self.clock.now_ms());
         self.expired_keys += u64::from((1..=now_ms).contains(&record.expires_ms));
-        let limit = self.importer.target().value_bytes_max();
         self.in_flight.spawn(async move {
             let key = &record.key;
             let revision = if record.expires_ms == 0 {
@@ -513,13 +499,7 @@ impl<'a> Restorer<'a> {
                 put.swapped.then_some(put.revision)
             } else {
                 let absent = Operation::Require(Condition::absent(key.clone()));
-                let mut operations = vec![absent, reserved::put(&record, now_ms)];
-                if Tally::of(&operations).bytes > limit {
-                    // A node of release 0.1.3 counts the condition. The import marker keeps other
-                    // writers away.
-                    operations.remove(0);
-                }
-                match session.transaction(operations).await {
+                match session.transaction([absent, reserved::put(&record, now_ms)]).await {
                     Err(error) if error.code() == ErrorCode::ConditionFailed => None,
                     put => Some(put?.revision),
                 }

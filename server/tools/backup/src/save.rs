@@ -7,13 +7,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use client::{BulkClient, Client, KeyRange, RangeItem, RangePage, Scan};
-use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
+use ctl::connect::{ConnectArgs, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use ctl::tree::Tree;
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use state::{RELEASE_0_2_LEVEL, RESERVED_KEYS};
-use support::clock::Clock;
 
 use crate::figures::NodeFigures;
 use crate::format::{
@@ -115,7 +114,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
 /// the failure has the code `Compacted`.
 pub(crate) async fn save(
     client: &Client,
-    bulk: BulkClient,
+    mut bulk: BulkClient,
     options: SaveOptions<'_>,
     to: &mut dyn Write,
 ) -> Result<Saved, Failure> {
@@ -140,22 +139,19 @@ pub(crate) async fn save(
         return Err(unfinished.refuse("a backup"));
     }
     let (token, created_ms, level) = token_time_and_level(&retrying).await?;
-    let tree = match Tree::open(&retrying, revision).await {
-        _ if is_partial => None,
-        Err(error) if needs_upgrade(&error) => None,
-        tree => tree.map_err(|error| scan_failure(revision, error))?,
-    };
+    let tree = if is_partial { Ok(None) } else { Tree::open(&retrying, revision).await };
+    let tree = tree.map_err(|error| scan_failure(revision, error))?;
     let (cluster, has_tree) = (status.cluster_id, tree.is_some());
     let header = Header { cluster, revision, token, created_ms, has_tree };
     // The list includes every lease that a key has at `revision`, as long as that revision is
     // readable. The scan of the users and roles below fails if it is not.
-    let leases = list_leases(bulk).await?;
+    let leases = bulk.leases().await?;
     let lease_ids = leases.iter().map(|lease| (lease.session, lease.id)).collect();
 
     let progress =
         if options.show_progress { Progress::new("saved", Some(keys)) } else { Progress::hidden() };
     let cannot_write = |error| cannot_write(options.destination, &error);
-    // Until the feature level rises, an agent of the previous release must be able to read a base.
+    // Until the feature level rises, an agent of release 0.1.6 must be able to read a base.
     // The archive also records its exclusions beside each base.
     let recorded = options.exclude.iter().filter(|_| level >= RELEASE_0_2_LEVEL.into());
     let omissions = Omissions { is_partial, excluded: Excluded(recorded.cloned().collect()) };
@@ -174,15 +170,10 @@ pub(crate) async fn save(
     let end = has_tree.then_some(Bytes::from_static(znode::keys::PREFIX));
     let reserved =
         Scan { revision, ..Scan::new(KeyRange { end, ..KeyRange::from(RESERVED_KEYS) }) };
-    let mut pages = (!is_partial).then(|| retrying.pages(reserved));
-    while let Some(pages) = &mut pages {
-        match pages.next().await {
-            Ok(Some(page)) => push(&mut writer, page.items, &lease_ids).map_err(cannot_write)?,
-            Ok(None) => break,
-            // The cluster's release is too old to scan the reserved keys. Such a cluster has no
-            // users or roles to save.
-            Err(error) if needs_upgrade(&error) => break,
-            Err(error) => return Err(scan_failure(revision, error)),
+    if !is_partial {
+        let mut pages = retrying.pages(reserved);
+        while let Some(page) = pages.next().await.map_err(|error| scan_failure(revision, error))? {
+            push(&mut writer, page.items, &lease_ids).map_err(cannot_write)?;
         }
     }
     if let Some(tree) = &tree {
@@ -204,8 +195,8 @@ async fn may_read_reserved_keys(client: &Client, may_be_partial: bool) -> Result
             let failure = Failure { code: Some(error.code()), ..Failure::failed(message) };
             if may_be_partial { Ok(false) } else { Err(failure.hint(PARTIAL_HINT)) }
         }
-        Err(error) if !needs_upgrade(&error) => Err(error.into()),
-        _ => Ok(true),
+        Err(error) => Err(error.into()),
+        Ok(_) => Ok(true),
     }
 }
 
@@ -224,14 +215,6 @@ fn push(
     Ok(())
 }
 
-async fn list_leases(mut bulk: BulkClient) -> Result<Vec<LeaseStatus>, Failure> {
-    match bulk.leases().await {
-        // Report no leases, because a cluster has none until all its nodes support leases.
-        Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
-        leases => Ok(leases?),
-    }
-}
-
 /// Returns one record per lease ID, in the order of the file. If an ID was reused, the record
 /// describes its latest lease.
 fn lease_records(leases: &[LeaseStatus]) -> impl Iterator<Item = Record> {
@@ -245,15 +228,12 @@ fn lease_records(leases: &[LeaseStatus]) -> impl Iterator<Item = Record> {
     records.into_values()
 }
 
-/// Returns the highest fencing token, the cluster's time and its feature level. A restore to a
-/// point in time compares that time with the times of changes, so the local clock is only a
-/// fallback for older releases.
+/// Returns the highest fencing token, the cluster's time and its feature level.
 async fn token_time_and_level(client: &Client) -> Result<(u64, u64, u64), Failure> {
     let response = client.call(Request::Figures).await?;
     let Response::Figures(figures) = response else { return Err(unexpected(&response)) };
-    let figure = |name: &str| figures.iter().find(|it| it.name == name).map(|it| it.value);
-    let time_ms = figure("clock_ms").unwrap_or_else(|| Clock::start().wall_ms());
-    Ok((figure("fencing_token").unwrap_or(0), time_ms, figure("feature_level").unwrap_or(0)))
+    let figure = |name| figures.iter().find(|it| it.name == name).map_or(0, |it| it.value);
+    Ok((figure("fencing_token"), figure("clock_ms"), figure("feature_level")))
 }
 
 fn scan_failure(revision: u64, error: impl Into<Failure>) -> Failure {

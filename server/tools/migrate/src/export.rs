@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use backup::{NodeFigures, PlaintextArgs, Progress, RETRY_TIMEOUT, Target, Unfinished, count_logs};
 use clap::Subcommand;
 use client::{BulkClient, Client, KeyRange, Scan};
-use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
+use ctl::connect::{ConnectArgs, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use ctl::tree::count_znodes;
@@ -151,11 +151,7 @@ impl Source for Cluster {
     }
 
     async fn leases(&mut self) -> Result<Vec<LeaseStatus>, Failure> {
-        match self.bulk.leases().await {
-            // Report no leases, because a cluster has none until all its nodes support leases.
-            Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
-            leases => leases.map_err(explain),
-        }
+        self.bulk.leases().await.map_err(explain)
     }
 
     async fn counter(&mut self) -> Result<u64, Failure> {

@@ -10,7 +10,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use client::{BulkClient, Client};
-use ctl::connect::{ConnectArgs, needs_upgrade, unexpected};
+use ctl::connect::{ConnectArgs, unexpected};
 use ctl::outcome::Failure;
 use protocol::{ChangePosition, ErrorCode, Event, KeyRange, LeaseStatus, Request, Response, Watch};
 use support::clock::Clock;
@@ -189,11 +189,7 @@ impl Cluster for Remote {
     }
 
     fn leases(&mut self, first_session: u64) -> Result<Vec<LeaseStatus>, Failure> {
-        match self.runtime.block_on(self.bulk.leases_from(first_session)) {
-            // A cluster has no leases until all its nodes support them.
-            Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
-            leases => Ok(leases?),
-        }
+        Ok(self.runtime.block_on(self.bulk.leases_from(first_session))?)
     }
 
     fn retain_after(&mut self, revision: u64) -> Result<(), Failure> {
@@ -214,7 +210,7 @@ impl Cluster for Remote {
 }
 
 /// Returns the oldest revision after which a watch can start, given a node's oldest readable
-/// revision and the first revision of its feed. The latter is 0 if its release has no feed.
+/// revision and the first revision of its feed. The latter is 0 if the node has no feed.
 fn oldest_followed(readable: u64, feed: u64) -> u64 {
     if (1..readable).contains(&feed) { feed.max(2) - 1 } else { readable }
 }

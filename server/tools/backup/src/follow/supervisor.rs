@@ -152,9 +152,9 @@ impl Supervisor {
         }
     }
 
-    /// Waits until the cluster and the store respond, and until there is something to archive. The
-    /// restore of an earlier release refuses a cluster with locks, so an agent leaves an empty
-    /// cluster alone.
+    /// Waits until the cluster and the store respond, and until there is something to archive. An
+    /// agent leaves an empty cluster alone, because a restore of release 0.1.6 refuses a cluster
+    /// with locks.
     async fn prepare(&self) -> Result<(Arc<Shared>, Names), Failure> {
         let mut retries = Retries::new("starting", &self.state, OUTAGE_PAUSE);
         let shared = loop {

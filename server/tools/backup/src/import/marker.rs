@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use client::{Client, Condition, KeyRange, Operation};
-use ctl::connect::needs_upgrade;
 use ctl::outcome::{Exit, Failure};
 use protocol::{ErrorCode, Property, Relation, Request};
 use state::{ImportMarker, LOG_KEYS, Record};
@@ -26,13 +25,11 @@ impl Unfinished {
         Ok(reply.item.map(|item| Unfinished(ImportMarker::from_bytes(&item.value))))
     }
 
-    /// Reads the import marker like a client that may lack the `backup` permission, or talk to an
-    /// old release. Such a client sees no marker.
+    /// Reads the import marker like a client that may lack the `backup` permission. Such a client
+    /// sees no marker.
     pub async fn visible(client: &Client, revision: u64) -> client::Result<Option<Unfinished>> {
         match Unfinished::read(client, revision).await {
-            Err(error) if error.code() == ErrorCode::PermissionDenied || needs_upgrade(&error) => {
-                Ok(None)
-            }
+            Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(None),
             read => read,
         }
     }

@@ -9,7 +9,7 @@ use std::mem;
 
 use bytes::Bytes;
 use client::{Log, Session};
-use ctl::connect::{escaped, needs_upgrade};
+use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use protocol::{ErrorCode, Fingerprint, LOG_OPERATION_BYTES, LogAction, LogRetention, StoredBatch};
 use tokio::task::{JoinError, JoinHandle, JoinSet, yield_now};
@@ -176,10 +176,6 @@ fn oversized_batch(log: &[u8], bytes: usize, limit: usize) -> String {
 /// Converts the error of a write of `log`.
 pub(super) fn explain(log: &[u8], error: client::Error) -> Failure {
     let log = escaped(log);
-    if needs_upgrade(&error) {
-        let message = format!("the backup has log `{log}`, but the cluster does not support logs");
-        return Failure::failed(message).hint("upgrade all nodes first");
-    }
     let failure = Failure::from(error);
     Failure { message: format!("cannot restore log `{log}`: {}", failure.message), ..failure }
 }
