@@ -11,12 +11,12 @@ use ctl::access::{can_i, role, user};
 use ctl::connect::move_leading_options;
 use ctl::outcome::{Exit, Failure};
 use ctl::{
-    append, cert, compact, completions, count, del, elect, exec, get, history, lock, locks, log,
-    put, quota, range, session, status, tail, top, trim, txn, watch, znodes,
+    cert, compact, completions, count, del, elect, exec, get, history, lock, locks, log, put,
+    quota, range, session, status, tail, top, txn, watch, znodes,
 };
 
 use crate::commands::{config, debug, dev, doctor, man, member, serve, wal};
-pub use crate::version::version;
+use crate::version::version;
 
 mod equivalents;
 mod groups;
@@ -67,8 +67,6 @@ enum Command {
     Doctor(Box<doctor::Args>),
     Debug(debug::Args),
     Put(put::Args),
-    Append(append::Args),
-    Trim(trim::Args),
     Get(get::Args),
     Del(del::Args),
     Range(range::Args),
@@ -133,8 +131,6 @@ impl Command {
             Command::Doctor(args) => doctor::run(&args),
             Command::Debug(args) => debug::run(&args),
             Command::Put(args) => put::run(args),
-            Command::Append(args) => append::run(args),
-            Command::Trim(args) => trim::run(&args),
             Command::Get(args) => get::run(args),
             Command::Del(args) => del::run(args),
             Command::Range(args) => range::run(&args),

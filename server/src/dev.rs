@@ -29,20 +29,20 @@ const READY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The configuration of a development cluster.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The number of nodes, at most 9. `None` means the size of the existing cluster in `dir`, or
     /// 3.
-    pub nodes: Option<usize>,
+    pub(crate) nodes: Option<usize>,
     /// The directory for data and logs. `None` means a temporary directory.
-    pub dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// The client port of the first node, at most 65,506. 0 picks free ports.
-    pub base_port: u16,
+    pub(crate) base_port: u16,
     /// The I/O backend of the nodes.
-    pub io: IoBackend,
+    pub(crate) io: IoBackend,
 }
 
 /// Runs a cluster until a termination signal arrives or all nodes have exited.
-pub async fn run(options: Options) -> Result<Exit, Failure> {
+pub(crate) async fn run(options: Options) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     for warning in unknown_variables(std::env::vars_os()) {
         banner::notice(&format!("warning: {warning}"));

@@ -3,6 +3,6 @@
 //! The server itself is in the crates below `server/`; `ARCHITECTURE.md` describes them.
 
 pub mod cli;
-pub mod commands;
-pub mod dev;
+mod commands;
+mod dev;
 mod version;

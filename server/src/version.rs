@@ -8,7 +8,7 @@ use state::SUPPORTED_LEVEL;
 /// release, which scripts read as the first word. The Git commit follows if it was known at build
 /// time. The last part is the highest feature level that this binary supports; a feature level is
 /// the cluster-wide version of the replicated features.
-pub fn version() -> &'static str {
+pub(crate) fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         // `server/build.rs` sets this variable to the Git commit.
         let commit = option_env!("BUILD_COMMIT").filter(|commit| !commit.is_empty());

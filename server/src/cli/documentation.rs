@@ -18,7 +18,7 @@ fn page(name: &str) -> String {
     fs::read_to_string(root().join("docs").join(name)).unwrap()
 }
 
-const PAGES: [&str; 16] = [
+const PAGES: [&str; 17] = [
     "operations/authentication.md",
     "operations/backup.md",
     "operations/deploy.md",
@@ -34,6 +34,7 @@ const PAGES: [&str; 16] = [
     "operations/sizing.md",
     "operations/tls.md",
     "operations/troubleshooting.md",
+    "operations/upgrade.md",
     "reference/cli.md",
 ];
 
@@ -114,13 +115,7 @@ fn every_documented_command_parses() {
 #[test]
 fn every_documented_flag_exists() {
     fn collect(command: &clap::Command, flags: &mut BTreeSet<String>) {
-        flags.extend(
-            command
-                .get_arguments()
-                .filter_map(clap::Arg::get_long_and_visible_aliases)
-                .flatten()
-                .map(str::to_owned),
-        );
+        flags.extend(command.get_arguments().filter_map(clap::Arg::get_long).map(str::to_owned));
         command.get_subcommands().for_each(|command| collect(command, flags));
     }
     let mut flags = BTreeSet::new();

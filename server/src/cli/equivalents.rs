@@ -1,4 +1,5 @@
-//! Names holdfast's equivalent when a command line of `etcdctl`, `zkCli.sh` or etcd does not parse.
+//! Names holdfast's equivalent when a command line of `etcdctl`, `zkCli.sh` or etcd does not parse,
+//! and the replacement of a command that holdfast has removed.
 //!
 //! Spellings with the same meaning in holdfast are aliases of the commands and flags themselves.
 //! This module only explains, so it never changes what a valid command line does. A hint never
@@ -30,6 +31,23 @@ const TOP: &[&str] = &[""];
 const ANY: &[&str] = &["*"];
 const READS: &[&str] = &["get", "range", "count"];
 const ZNODES: &[&str] = &["", "znode"];
+
+/// A name in this table must never return with another meaning.
+#[rustfmt::skip]
+const REMOVED: &[Rule] = &[
+    (TOP, &["append"],
+     "`holdfast log append NAME VALUE` appends a message to a log; to write a numbered key, use \
+      `put_numbered` in `holdfast txn`"),
+    (TOP, &["trim"],
+     "`holdfast log trim NAME --before N` trims a log; numbered keys are ordinary keys, so see \
+      `holdfast help del`"),
+    (&["member"], &["trust"], "use `holdfast member force-vote DIR`"),
+    (&["member"], &["survivor"], "use `holdfast member force-new-cluster DIR`"),
+    (&["member rebuild"], &["--even-if-last"],
+     "--force skips the peer check, and --discard-old-log permits deleting the old log"),
+    (&["cert"], &["authority"], "use `holdfast cert ca`"),
+    (ANY, &["--spin-us"], "omit the flag; it had no effect"),
+];
 
 #[rustfmt::skip]
 const ETCDCTL: &[Rule] = &[
@@ -162,6 +180,7 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString], root: &Command) -
     let is_unknown_flag = error.kind() == ErrorKind::UnknownArgument
         && error.get(ContextKind::SuggestedArg).is_none();
     let hint = match path.split(' ').next() {
+        _ if let Some(rule) = REMOVED.iter().find(applies) => rule.2.to_owned(),
         // The flags of a node are settings, to which the rules for clients do not apply.
         Some("serve" | "config" | "doctor") => etcd_flag_hint(rejected.strip_prefix("--")?)?,
         Some("dev" | "wal") => return None,
@@ -219,9 +238,13 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
+    fn rules() -> impl Iterator<Item = &'static Rule> {
+        REMOVED.iter().chain(ETCDCTL).chain(ZKCLI)
+    }
+
     #[test]
     fn every_suggested_command_parses() {
-        let hints = ETCDCTL.iter().chain(ZKCLI).map(|rule| rule.2).chain([LOCK_COMMAND_HINT]);
+        let hints = rules().map(|rule| rule.2).chain([LOCK_COMMAND_HINT]);
         let spans = hints.flat_map(|hint| hint.split('`').skip(1).step_by(2));
         for span in spans.filter(|span| span.starts_with("holdfast ")) {
             let words = span.split(' ').map(|word| match word {
@@ -239,7 +262,7 @@ mod tests {
     #[test]
     fn every_rule_is_for_existing_commands_that_reject_its_words() {
         let root = Cli::command();
-        for (commands, words, _) in ETCDCTL.iter().chain(ZKCLI).filter(|rule| rule.0 != ANY) {
+        for (commands, words, _) in rules().filter(|rule| rule.0 != ANY) {
             for path in *commands {
                 let command = path.split_whitespace().try_fold(&root, Command::find_subcommand);
                 let command = command.unwrap_or_else(|| panic!("`{path}` does not exist"));

@@ -9,10 +9,7 @@ use clap::Command;
 pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Keys",
-        &[
-            "put", "append", "trim", "get", "del", "range", "count", "txn", "watch", "tail",
-            "history", "compact",
-        ],
+        &["put", "get", "del", "range", "count", "txn", "watch", "tail", "history", "compact"],
     ),
     ("Logs", &["log"]),
     ("Locks, sessions and elections", &["lock", "locks", "session", "elect"]),

@@ -84,9 +84,6 @@ fn describe(command: &Command, shared: &[Shared], text: &mut String) {
     let usage = forms.collect::<Vec<_>>().join(" or ");
     let about = command.get_about().unwrap().to_string();
     text.extend(["- ", &usage, ": ", &about]);
-    for alias in command.get_visible_aliases() {
-        text.extend([" (alias: `", alias, "`)"]);
-    }
     text.push('\n');
     for option in own {
         text.extend(["  - ", &option_line(option), "\n"]);
@@ -107,9 +104,6 @@ fn option_line(option: &Arg) -> String {
         for default in option.get_default_values() {
             line.extend([" [default: ", default.to_str().unwrap(), "]"]);
         }
-    }
-    for alias in option.get_visible_aliases().unwrap_or_default() {
-        line.extend([" (alias: `--", alias, "`)"]);
     }
     line
 }

@@ -42,7 +42,7 @@ Examples:
 /// Validate, print or translate a node's configuration
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     action: Action,
 }
@@ -67,7 +67,7 @@ struct ActionArgs {
 }
 
 /// Runs `holdfast config`.
-pub fn run(args: &Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     match &args.action {
         Action::Check(action) => {
             let config = action.settings.load()?.config;

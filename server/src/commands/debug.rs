@@ -28,7 +28,7 @@ Examples:
 /// Collect diagnostics for a bug report
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     action: Action,
 }
@@ -51,7 +51,7 @@ struct BundleArgs {
 }
 
 /// Runs `holdfast debug`.
-pub fn run(args: &Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     match &args.action {
         Action::Bundle(args) => bundle::run(args),
     }

@@ -29,7 +29,7 @@ Examples:
 /// Run a local cluster for development
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of nodes, 1 to 9 [default: 3, or the size of the existing cluster in --dir]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
@@ -50,7 +50,7 @@ fn io_arg(text: &str) -> Result<IoBackend, String> {
 }
 
 /// Runs `holdfast dev`.
-pub fn run(args: Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
     let Args { nodes, dir, base_port, io } = args;
     block_on(dev::run(dev::Options { nodes: nodes.map(usize::from), dir, base_port, io }))
 }

@@ -45,7 +45,7 @@ Examples:
 /// Check whether a node can run well on this machine
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     settings: ConfigArgs,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub struct Args {
 }
 
 /// Runs `holdfast doctor`.
-pub fn run(args: &Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let findings = match args.settings.read() {
         Ok(loaded) => examine(&loaded, &args.connect)?,
         Err(errors) => config_findings(&errors),

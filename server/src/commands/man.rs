@@ -15,14 +15,14 @@ Example:
 /// --help.
 #[derive(Debug, clap::Args)]
 #[command(after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     /// The directory for the pages; it is created if it does not exist
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
 /// Writes the pages for the command line that `root` defines.
-pub fn run(args: &Args, root: clap::Command) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args, root: clap::Command) -> Result<Exit, Failure> {
     let Args { dir } = args;
     // The full version names the commit and the formats, which do not fit in a page's footer.
     let mut root = root.version(env!("CARGO_PKG_VERSION")).disable_help_subcommand(true);

@@ -5,22 +5,20 @@ use std::future::Future;
 use std::time::Duration;
 
 use client::{Client, MemberChange, MemberRole, MemberStatus, Members};
-use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
+use ctl::connect::{ConnectArgs, block_on, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs, notice};
 use ctl::status::collect_report;
 use ctl::steps;
 use ctl::timing::POLL_INTERVAL;
-use protocol::{Request, Response};
+use protocol::{ErrorCode, Request, Response};
 use serde_json::{Value, json};
 use support::cluster_report::ClusterReport;
 use tokio::time::{Instant, sleep};
 
 use self::priority::Priorities;
 use self::progress::Progress;
-use self::reachability::{
-    Change, ForceArgs, ForcePromotionArgs, check_leader_removal, minority_commit_warning,
-};
+use self::reachability::{Change, ForceArgs, ForcePromotionArgs, minority_commit_warning};
 use self::report::Report;
 
 mod force_new_cluster;
@@ -98,7 +96,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Manage cluster membership, and recover from quorum loss
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
 }
@@ -126,10 +124,8 @@ enum Command {
     /// Reset a stopped node after corruption, so that it recovers from its peers
     Rebuild(offline::RebuildArgs),
     /// Allow a stopped node to vote before it has recovered (can lose writes)
-    #[command(visible_alias = "trust")]
     ForceVote(offline::ForceVoteArgs),
     /// Create a single-node cluster for disaster recovery after quorum loss
-    #[command(visible_alias = "survivor")]
     ForceNewCluster(force_new_cluster::ForceNewClusterArgs),
 }
 
@@ -238,7 +234,7 @@ struct QuorumArgs {
 }
 
 /// Runs `holdfast member`.
-pub fn run(args: Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::List(args) => list(&args),
         Command::Add(AddArgs { node, learner, force, connect, output }) => {
@@ -260,13 +256,12 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
                 history::wait_until_stored(&client, node).await.map(|()| report)
             })
         }
-        Command::Remove(NodeArgs { node, ref connect, output }) => {
-            run_change(connect, output, |client| async move {
+        Command::Remove(NodeArgs { node, connect, output }) => {
+            run_change(&connect, output, |client| async move {
                 // Reject a node that is not a member. The cluster treats its removal as a success,
                 // but on the command line it is probably a typo.
                 if !cancel_reservation(&client, node).await? {
-                    let members = check_member(&client, node).await?;
-                    check_leader_removal(&client, connect, &members, node).await?;
+                    check_member(&client, node).await?;
                 }
                 remove(&client, node).await
             })
@@ -341,45 +336,26 @@ async fn collect(connect: &ConnectArgs) -> Result<(Members, Priorities, ClusterR
         members => members?,
     };
     let stats = leader_stats(&client).await?;
-    let mut report = ClusterReport::from_stats(&stats);
-    if !is_complete(&report, &members) {
-        report = collect_report(connect).await?;
-    }
-    Ok((members, Priorities::from_stats(&stats), report))
+    Ok((members, Priorities::from_stats(&stats), ClusterReport::from_stats(&stats)))
 }
 
-/// Whether the leader's `report` covers every connected member. The nodes of releases before 0.1.6
-/// do not report to their peers, so the command must ask them.
-fn is_complete(report: &ClusterReport, members: &Members) -> bool {
-    let mut connected = members.members.iter().filter(|member| member.peer.connected);
-    connected.all(|member| report.conditions.contains_key(&member.peer.node))
-}
-
-/// Returns the statistics of the leader, which the client must have found. The first release has
-/// none.
+/// Returns the statistics of the leader, which the client must have found.
 async fn leader_stats(client: &Client) -> Result<BTreeMap<String, u64>, Failure> {
-    Ok(request_stats(client, Request::Figures).await?.unwrap_or_default())
+    stats_of(client.call(Request::Figures).await?)
 }
 
 /// Lets the leader test its peers and the links between them, and returns those that have answered.
-/// Returns `None` if the leader's release is older than 0.2.0.
+/// Returns `None` if the leader runs release 0.1.6, which lacks the request.
 async fn survey(client: &Client) -> Result<Option<ClusterReport>, Failure> {
-    Ok(request_stats(client, Request::Survey).await?.as_ref().map(ClusterReport::from_stats))
+    match client.call(Request::Survey).await {
+        Err(error) if error.code() == ErrorCode::UnsupportedVersion => Ok(None),
+        response => Ok(Some(ClusterReport::from_stats(&stats_of(response?)?))),
+    }
 }
 
-/// Returns the statistics that answer `request`, or `None` if the node's release lacks the request.
-async fn request_stats(
-    client: &Client,
-    request: Request,
-) -> Result<Option<BTreeMap<String, u64>>, Failure> {
-    match client.call(request).await {
-        Ok(Response::Figures(stats)) => {
-            Ok(Some(stats.into_iter().map(|it| (it.name, it.value)).collect()))
-        }
-        Ok(other) => Err(unexpected(&other)),
-        Err(error) if needs_upgrade(&error) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+fn stats_of(response: Response) -> Result<BTreeMap<String, u64>, Failure> {
+    let Response::Figures(stats) = response else { return Err(unexpected(&response)) };
+    Ok(stats.into_iter().map(|it| (it.name, it.value)).collect())
 }
 
 /// Submits a membership change, which continues if the command fails later.
@@ -612,7 +588,7 @@ async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Resul
     force.check(client, Change::Transfer(node)).await?;
     let (begun, mut target) = (Instant::now(), node);
     loop {
-        let wanted = client.transfer(target).await?;
+        let wanted = client.transfer(target).await.map_err(transfer_failure)?;
         target = Some(wanted);
         let requested_at = Instant::now();
         let members = wait(client, |members| {
@@ -632,6 +608,19 @@ async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Resul
             return Err(Failure::failed(message));
         }
     }
+}
+
+/// If the leader has refused a transfer, the endpoints and the quorum are not the problem.
+fn transfer_failure(error: client::Error) -> Failure {
+    let failure = Failure::from(error);
+    if failure.exit != Exit::Unavailable || !failure.message.contains("cannot transfer leadership")
+    {
+        return failure;
+    }
+    failure.hint(
+        "the new leader must be a running voter that has caught up; `holdfast member list` shows \
+         the state of each member",
+    )
 }
 
 fn member(members: &Members, node: u64) -> Option<&MemberStatus> {

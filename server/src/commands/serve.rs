@@ -59,7 +59,7 @@ Examples:
 /// Run a node
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_SHORT_HELP, after_long_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     settings: ConfigArgs,
     #[command(flatten)]
@@ -67,7 +67,7 @@ pub struct Args {
 }
 
 /// Runs `holdfast serve`.
-pub fn run(args: &Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let loaded = args.settings.load();
     let format = loaded.as_ref().map_or(LogFormat::Text, |loaded| loaded.config.log_format);
     let log = LogOutput::to_stderr(format).map_err(|error| cannot_log(&error))?;

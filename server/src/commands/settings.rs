@@ -12,7 +12,7 @@ mod help;
 
 /// The `--config` flag and one flag for each node setting.
 #[derive(Debug, clap::Args)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     #[arg(long, value_name = "FILE", help = "TOML configuration file")]
     #[arg(long_help = "TOML configuration file [env: HOLDFAST_CONFIG]")]
     config: Option<PathBuf>,
@@ -23,13 +23,13 @@ pub struct ConfigArgs {
 impl ConfigArgs {
     /// Merges the configuration file, the environment and the flags. Fails with a usage error that
     /// lists every problem.
-    pub fn load(&self) -> Result<Loaded, Failure> {
+    pub(crate) fn load(&self) -> Result<Loaded, Failure> {
         self.read().map_err(|errors| usage(&errors))
     }
 
     /// Like [`ConfigArgs::load`], but returns the raw errors for callers that format them
     /// differently.
-    pub fn read(&self) -> Result<Loaded, ConfigErrors> {
+    pub(crate) fn read(&self) -> Result<Loaded, ConfigErrors> {
         let env = |name: &str| std::env::var_os(name);
         let file = self.config.clone().or_else(|| config_file_of(env("HOLDFAST_CONFIG")));
         Loaded::from_sources(file.as_deref(), env, &self.settings.0)
@@ -66,6 +66,7 @@ impl clap::Args for Settings {
 fn argument(setting: &'static Setting) -> Arg {
     let long_help = format!("{} [env: {}]", setting.help, setting.env_name());
     let arg = Arg::new(setting.flag).long(setting.flag).help_heading(help::heading(setting));
+    let arg = arg.hide(setting.is_hidden());
     let arg = match help::summary(setting) {
         Some(summary) => arg.help(summary).long_help(long_help),
         None => arg.help(long_help).hide_short_help(true),

@@ -46,7 +46,7 @@ Examples:
 /// Inspect a stopped node's write-ahead log, and check it for corruption
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     action: Action,
 }
@@ -72,7 +72,7 @@ struct CommonArgs {
 }
 
 /// Runs `holdfast wal`.
-pub fn run(args: Args) -> Result<Exit, Failure> {
+pub(crate) fn run(args: Args) -> Result<Exit, Failure> {
     match args.action {
         Action::Verify(args) => verify::run(&args),
         Action::Dump(args) => dump::run(&args),

@@ -147,3 +147,16 @@ fn quorum_is_raised_only_if_the_voters_answer_after_the_command() {
     cluster.resume(3);
     cluster.change_members(&words("member quorum 3"));
 }
+
+/// Regression: the hint blamed `--endpoints` and the quorum, although the leader had answered.
+#[test]
+fn transfer_to_a_stopped_node_points_to_the_member_list() {
+    let mut cluster = Cluster::start(layout(3));
+    wait::until("node 1 leads", || cluster.elect_first());
+    cluster.kill(3);
+    wait::until("the leader refuses the transfer", || {
+        let refused = cluster.run(1, &words("member transfer 3 --timeout 2s"));
+        refused.stderr.contains("node 3 is unreachable")
+            && refused.expect(5, &[]).stderr.contains("hint: the new leader must be a running")
+    });
+}

@@ -1,6 +1,7 @@
 //! What an operator sees of a node whose keys have reached `--memory-max`.
 
 use kit::wait;
+use serde_json::{Value, json};
 use support::condition::Condition;
 
 use crate::support::{Node, run_with_input, words};
@@ -17,9 +18,14 @@ fn status_says_why_writes_are_refused_and_locks_still_work() {
     wait::until("every report says that the memory is full", || {
         batches += 1;
         let prefix = format!("{batches}/{}/", "k".repeat(3_900));
-        let mut append = node.client(&["append", &prefix, "--lines", "--ttl", "1h"]);
-        let appended = run_with_input(&mut append, &b"x\n".repeat(5_000));
-        if !appended.stderr.contains("resource_exhausted") {
+        let put =
+            json!({ "put_numbered": { "prefix": prefix, "value": "x", "ttl_ms": 3_600_000 } });
+        let input = Value::from(vec![put; 200]).to_string();
+        let is_refused = |_| {
+            let written = run_with_input(&mut node.client(&["txn"]), input.as_bytes());
+            written.stderr.contains("resource_exhausted")
+        };
+        if !(0..25).any(is_refused) {
             return false;
         }
         let status = node.text(&["status"]);

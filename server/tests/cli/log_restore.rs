@@ -6,7 +6,7 @@ use protocol::{BatchBuilder, ErrorCode, LogAction, LogRetention, LogStart, LogSt
 use state::{LOG_KEYS, RESERVED_KEYS};
 
 use crate::support::archive::Archive;
-use crate::support::{Dir, Node, Run, SNAPSHOT, holdfast, run, run_with_input, words};
+use crate::support::{Dir, Node, Run, SNAPSHOT, holdfast, run};
 
 mod safety;
 
@@ -308,18 +308,15 @@ fn export_omits_logs_only_on_request() {
     assert!(names(&target).is_empty());
 }
 
-/// Regression: a copy inferred the counter from the surviving records, so positions started again
+/// Regression: a copy inferred the counter from the surviving keys, so positions started again
 /// after the copy of a drained prefix.
 #[test]
-fn positions_continue_after_the_copy_of_drained_records() {
-    let position = |node: &Node| -> u64 {
-        let key = node.text(&["append", "log/", "record"]);
-        key.trim().strip_prefix("log/").unwrap().parse().unwrap()
-    };
+fn positions_continue_after_the_copy_of_drained_numbered_keys() {
+    let position = |node: &Node| node.put_numbered("log/", "v", 1);
     let source = Node::start();
-    let lines = "record\n".repeat(5_000);
-    run_with_input(&mut source.client(&words("append log/ --lines")), lines.as_bytes())
-        .expect(0, &[]);
+    for _ in 0..10 {
+        source.put_numbered("log/", "v", 500);
+    }
     let last = position(&source);
     source.text(&["del", "--prefix", "log/"]);
     source.put("reader", &last.to_string());

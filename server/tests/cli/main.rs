@@ -4,7 +4,6 @@
 
 mod access;
 mod admin;
-mod append;
 mod backup;
 mod backup_encryption;
 mod bundle;
@@ -31,6 +30,7 @@ mod locks;
 mod log;
 mod log_restore;
 mod migrate;
+mod numbered_keys;
 mod offline;
 mod process_1;
 mod quota;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kit::{Capability, require, wait};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::support::{BINARY, Dir, Node, holdfast, run, run_until_timeout};
 
@@ -19,12 +20,12 @@ fn rebuilt_node_with_a_forced_vote_never_serves_an_empty_store() {
     node.stop();
     let dir = node.directory().to_str().unwrap().to_owned();
     let member = |arguments: &[&str]| run(holdfast(&["member"]).args(arguments).arg(&dir));
-    member(&["trust"]).expect(0, &[]);
+    member(&["force-vote"]).expect(0, &[]);
     member(&["rebuild"]).expect(1, &["would discard all data", "--yes"]);
-    member(&["rebuild", "--yes", "--even-if-last"]).expect(0, &[]);
-    assert_eq!(member(&["trust"]).expect(0, &[]).text(), "start the node: it can now vote\n");
+    member(&["rebuild", "--yes", "--force"]).expect(0, &[]);
+    assert_eq!(member(&["force-vote"]).expect(0, &[]).text(), "start the node: it can now vote\n");
     assert_eq!(
-        member(&["trust"]).expect(0, &[]).text(),
+        member(&["force-vote"]).expect(0, &[]).text(),
         "nothing changed: the node can already vote\n"
     );
     node.start_without_waiting();
@@ -42,6 +43,30 @@ fn rebuild_refuses_to_reset_what_may_be_the_last_copy() {
     run(rebuild.arg(node.directory())).expect(1, &["only intact copy", "is unchanged", "--force"]);
     node.start_again();
     assert_eq!(node.text(&["get", "city"]).trim(), "Berlin");
+}
+
+/// Regression test: `--force`, which skips the peer check, also permitted deleting the old log.
+#[test]
+fn rebuild_discards_the_old_log_only_on_request() {
+    const LINKS: u64 = 8_000;
+    let mut node = Node::start();
+    node.stop();
+    // Each hard link counts towards the size of the log, which becomes twice the free space.
+    let (dir, segments) = (node.directory(), node.directory().join("seg"));
+    let (space, filler) = (statvfs(&dir).unwrap(), segments.join("filler"));
+    let bytes = 2 * space.f_bavail * space.f_frsize / LINKS;
+    fallocate(fs::File::create(&filler).unwrap(), FallocateFlags::empty(), 0, bytes).unwrap();
+    for link in 0..LINKS {
+        fs::hard_link(&filler, segments.join(format!("filler-{link}"))).unwrap();
+    }
+    let rebuild = |flags: &[&str]| {
+        let mut command = node.client(&["member", "rebuild", "--yes", "--timeout", "100ms"]);
+        run(command.args(flags).arg(&dir))
+    };
+    rebuild(&["--force"]).expect(1, &["is unchanged", "--discard-old-log"]);
+    rebuild(&["--discard-old-log"]).expect(1, &["only intact copy"]);
+    let done = rebuild(&["--force", "--discard-old-log", "-o", "json"]).expect(0, &[]);
+    assert!(done.json()["old_log"].is_null());
 }
 
 /// The user and group of a node that does not run as root.
@@ -76,9 +101,9 @@ fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
     for arguments in [
         &["wal", "verify"][..],
         &["wal", "dump"],
-        &["member", "survivor", "--yes"],
-        &["member", "rebuild", "--yes", "--even-if-last"],
-        &["member", "trust"],
+        &["member", "force-new-cluster", "--yes"],
+        &["member", "rebuild", "--yes", "--force"],
+        &["member", "force-vote"],
     ] {
         fs::remove_file(dir.join("LOCK")).ok();
         run(holdfast(arguments).arg(dir)).expect(0, &[]);
@@ -91,7 +116,7 @@ fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
     // As on a Kubernetes volume: root owns the directory, and the node owns the files.
     chown(dir, Some(0), None).unwrap();
     let meta_owner = |flags: &[&str]| {
-        run(holdfast(&["member", "rebuild", "--yes", "--even-if-last"]).args(flags).arg(dir))
+        run(holdfast(&["member", "rebuild", "--yes", "--force"]).args(flags).arg(dir))
             .expect(0, &[]);
         fs::metadata(dir.join("META")).unwrap().uid()
     };
@@ -111,7 +136,7 @@ fn offline_commands_reject_a_user_that_is_neither_the_owner_nor_root() {
         fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
     }
     for arguments in
-        [&["survivor", "--yes"][..], &["rebuild", "--yes", "--even-if-last"], &["trust"]]
+        [&["force-new-cluster", "--yes"][..], &["rebuild", "--yes", "--force"], &["force-vote"]]
     {
         let mut command = Command::new("/proc/self/fd/0");
         command.stdin(binary.try_clone().unwrap()).uid(OWNER + 1).gid(OWNER);

@@ -46,14 +46,8 @@ fn member_list_and_status_use_the_same_json_names() {
     let members = node.run(&["member", "list", "-o", "json"]).expect(0, &[]).json();
     let member = &members["members"][0];
     assert_eq!(member["address"], status[0]["address"]);
-    for (name, first_name) in [
-        ("address", "addr"),
-        ("peer_address", "peer_addr"),
-        ("match", "match_index"),
-        ("lag", "lag_entries"),
-    ] {
+    for name in ["peer_address", "match", "lag"] {
         assert!(!member[name].is_null(), "{name}");
-        assert_eq!(member[name], member[first_name]);
     }
 }
 

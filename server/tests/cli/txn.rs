@@ -110,34 +110,41 @@ fn get_that_does_not_fit_fails_and_changes_nothing() {
     }
 }
 
-/// Regression: `txn` had no `append`, and its sequential put landed behind the last record.
+/// Regression: `txn` had no numbered put, and its sequential put landed below the last number.
 #[test]
-fn append_follows_the_last_record_atomically() {
+fn numbered_put_follows_the_last_number_atomically() {
     let node = start();
-    let mut lines = node.client(&["append", "log/", "--lines"]);
-    run_with_input(&mut lines, &b"earlier\n".repeat(50)).expect(0, &[]);
-    let append = json!({ "append": { "prefix": "log/", "value": "paid" } });
-    let input = json!([{ "require": { "key": "city", "value": "Bonn" } }, append, { "del": { "key": "city" } }]);
+    node.put_numbered("log/", "earlier", 50);
+    let put = json!({ "put_numbered": { "prefix": "log/", "value": "paid" } });
+    let input = json!([{ "require": { "key": "city", "value": "Bonn" } }, put, { "del": { "key": "city" } }]);
     let done = txn(&node, &["-o", "json"], input.to_string().as_bytes()).expect(0, &[]).json();
     txn(&node, &[], input.to_string().as_bytes()).expect(4, &["condition_failed"]);
-    let (records, key) =
-        (node.text(&["range", "log/"]), done["results"][1]["key"].as_str().unwrap());
-    assert_eq!(records.lines().skip(50).collect::<Vec<_>>(), [format!("{key}\tpaid")]);
+    let (keys, key) = (node.text(&["range", "log/"]), done["results"][1]["key"].as_str().unwrap());
+    assert_eq!(keys.lines().skip(50).collect::<Vec<_>>(), [format!("{key}\tpaid")]);
 
     let put = txn(&node, &[], br#"{"put_sequential": {"prefix": "log/", "value": "late"}}"#);
-    assert!(node.text(&["range", "log/"]).starts_with(&records), "{put:?}");
+    assert!(node.text(&["range", "log/"]).starts_with(&keys), "{put:?}");
 }
 
 #[test]
-fn append_excludes_an_if_and_a_sequential_put() {
-    let record = json!({ "prefix": "log/", "value": "v" });
+fn numbered_put_excludes_an_if_and_a_sequential_put() {
+    let put = json!({ "prefix": "log/", "value": "v" });
     for (input, path) in [
-        (json!([{ "append": record }, { "if": [] }]), ".[1]"),
-        (json!([{ "put_sequential": record }, { "append": record }]), ".[0]"),
-        (json!({ "if": [], "else": [{ "append": record }] }), ".else[0]"),
+        (json!([{ "put_numbered": put }, { "if": [] }]), ".[1]"),
+        (json!([{ "put_sequential": put }, { "put_numbered": put }]), ".[0]"),
+        (json!({ "if": [], "else": [{ "put_numbered": put }] }), ".else[0]"),
     ] {
         run_with_input(&mut holdfast(&["txn"]), input.to_string().as_bytes())
-            .expect(2, &[path, "with an `append`"]);
+            .expect(2, &[path, "with a `put_numbered`"]);
+    }
+}
+
+#[test]
+fn removed_append_names_its_replacement() {
+    let append = json!({ "append": { "prefix": "log/", "value": "v" } });
+    for input in [json!({ "if": [], "then": [append] }), append] {
+        run_with_input(&mut holdfast(&["txn"]), input.to_string().as_bytes())
+            .expect(2, &["expected `put_numbered`", "holdfast log append"]);
     }
 }
 

@@ -40,7 +40,7 @@ fn help_says_what_holdfast_is_and_groups_the_commands() {
 #[test]
 fn help_of_serve_names_every_setting_with_its_variable() {
     let help = run(&mut holdfast(&["serve", "--help"])).expect(0, &[]);
-    for setting in node::config::SETTINGS {
+    for setting in node::config::SETTINGS.iter().filter(|setting| !setting.is_hidden()) {
         assert!(help.text().contains(&format!("--{}", setting.flag)), "{}", setting.flag);
         assert!(help.text().contains(&setting.env_name()), "{}", setting.flag);
     }
@@ -188,7 +188,6 @@ fn empty_keys_names_and_endpoints_are_bad_usage() {
         &["tail", "--as", ""],
         &["tail", "--forget", ""],
         &["elect", "", "v"],
-        &["trim", "", "--before", "3"],
         &["log", "append", "", "v"],
         &["log", "append", "l", "v", "--as", ""],
         &["log", "read", "l", "--as", ""],
@@ -218,6 +217,24 @@ fn out_of_range_values_are_reported_with_flag_and_valid_range() {
     run(&mut holdfast(&["dev", "--nodes", "10"])).expect(2, &["--nodes", "1..=9"]);
     run(&mut holdfast(&["dev", "--base-port", "65507"])).expect(2, &["--base-port"]);
     run(&mut holdfast(&["dev", "--io", "fast"])).expect(2, &["--io", "auto, uring or syscall"]);
+}
+
+/// Regression: `append orders x` wrote a key that the consumers of the log `orders` never saw.
+#[test]
+fn removed_commands_name_their_replacement() {
+    for (line, replacement) in [
+        ("append orders x", "`holdfast log append NAME VALUE`"),
+        ("--endpoints a:1 append orders x", "`put_numbered`"),
+        ("trim orders --before 3", "`holdfast log trim NAME"),
+        ("member trust data", "`holdfast member force-vote DIR`"),
+        ("member survivor --yes data", "`holdfast member force-new-cluster DIR`"),
+        ("member rebuild --yes --even-if-last data", "--discard-old-log"),
+        ("cert authority", "`holdfast cert ca`"),
+        ("config check --spin-us 5", "no effect"),
+        ("backup make file:///absent out --clock follower", "agent"),
+    ] {
+        run(&mut holdfast(&crate::support::words(line))).expect(2, &[replacement]);
+    }
 }
 
 #[test]
@@ -261,7 +278,6 @@ fn unreachable_cluster_exits_with_5_and_a_hint() {
         &["lock", "l"],
         &["lock", "l", "--", "echo", "ran"],
         &["session"],
-        &["trim", "p", "--before", "3"],
         &["log", "append", "l", "v"],
         &["log", "append", "l", "--lines"],
         &["log", "read", "l", "--follow"],
@@ -289,7 +305,7 @@ fn unsupported_protocol_version_fails_immediately() {
         // Closing a socket with unread data resets the connection and discards the reply.
         stream.read_exact(&mut [0; 24]).unwrap();
         let mut output = BytesMut::new();
-        let message = "the client speaks protocol versions 1 to 1, this server 9";
+        let message = "the client speaks protocol versions 10 to 11, this server 9";
         Error::not_done(ErrorCode::UnsupportedVersion, message).encode_into(1, &mut output);
         stream.write_all(&output).unwrap();
         stream.shutdown(Shutdown::Write).unwrap();

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::{MemberRole, NodeStatus, Stat};
+use protocol::{MemberRole, Stat};
 use serde_json::{Value, json};
 
 use crate::condition::{Condition, Conditions, Description};
@@ -52,8 +52,7 @@ pub struct Warning {
 }
 
 impl ClusterReport {
-    /// Reads the report in one node's statistics. A node of a release before 0.1.6 yields an empty
-    /// report.
+    /// Reads the report in one node's statistics.
     pub fn from_stats(stats: &BTreeMap<String, u64>) -> ClusterReport {
         let id = |text: &str| text.parse::<u64>().ok();
         let number = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
@@ -74,22 +73,6 @@ impl ClusterReport {
                 .collect(),
             unreachable: prefixed("unreachable_").filter_map(link).collect(),
         }
-    }
-
-    /// Like [`ClusterReport::from_stats`], but also knows the links of a node of any release.
-    pub fn of_node(status: &NodeStatus, figures: &BTreeMap<String, u64>) -> ClusterReport {
-        let mut report = ClusterReport::from_stats(figures);
-        if report.conditions.is_empty() {
-            let is_set = |it: &Condition| figures.get(it.describe().name) == Some(&1);
-            let conditions = Condition::ALL.into_iter().filter(is_set).collect();
-            report.conditions.insert(status.node, conditions);
-            let unreachable = status.peers.iter().filter(|peer| !peer.connected);
-            report.unreachable.extend(unreachable.map(|peer| (status.node, peer.node)));
-            let connected = status.peers.iter().filter(|peer| peer.connected);
-            report.running.extend(connected.map(|peer| peer.node).chain([status.node]));
-            report.has_leader = status.leader.is_some();
-        }
-        report
     }
 
     /// Encodes the report as statistics.

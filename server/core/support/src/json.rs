@@ -44,7 +44,7 @@ pub fn memory_use(name: &str) -> Option<&str> {
     name.strip_prefix("memory_")?.strip_suffix("_bytes").filter(|part| *part != "budget")
 }
 
-/// Returns the availability in a node's statistics. Older releases report none.
+/// Returns the availability in a node's statistics.
 pub fn availability_of(stats: &BTreeMap<String, u64>) -> Option<Availability> {
     Availability::from_stat(*stats.get(Availability::STAT)?)
 }
@@ -154,7 +154,7 @@ pub fn node_json(
         object[Availability::STAT] = Value::from(availability.name());
     }
     if let Ok(status) = status {
-        let report = ClusterReport::of_node(status, counters);
+        let report = ClusterReport::from_stats(counters);
         object["member_role"] =
             report.members.get(&status.node).copied().map(member_role_name).into();
         object["warnings"] = report.warnings_json();

@@ -85,9 +85,9 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
         let round_trip_ms = clock.now().0 / 1000;
         findings.push(match figures {
             Ok(figures) => {
-                // Earlier releases report only the cluster time, which followed their clock.
+                // A node of release 0.1.6 reports only the cluster time, which follows its clock.
                 let clock_ms = figures.get("wall_clock_ms").or(figures.get("clock_ms"));
-                difference(endpoint, clock_ms.copied(), sent_ms, round_trip_ms)
+                difference(endpoint, clock_ms.copied().unwrap_or(0), sent_ms, round_trip_ms)
             }
             Err(error) => {
                 let text = format!("{endpoint} does not respond: {error}");
@@ -100,13 +100,7 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
 
 /// Reports the clock skew between a node and this machine. The result is a lower bound, because the
 /// node may have read its clock at any point during the request's round trip.
-fn difference(endpoint: &str, clock_ms: Option<u64>, sent_ms: u64, round_trip_ms: u64) -> Finding {
-    let Some(clock_ms) = clock_ms else {
-        return Finding::ok(
-            "node",
-            format!("{endpoint} responds, but its version does not report its clock"),
-        );
-    };
+fn difference(endpoint: &str, clock_ms: u64, sent_ms: u64, round_trip_ms: u64) -> Finding {
     let ahead = clock_ms.saturating_sub(sent_ms + round_trip_ms);
     let behind = sent_ms.saturating_sub(clock_ms);
     let (difference, way) = if ahead > 0 { (ahead, "ahead of") } else { (behind, "behind") };
@@ -134,8 +128,8 @@ mod tests {
 
     #[test]
     fn clock_skew_excludes_the_round_trip_time() {
-        let grade = |clock_ms| difference("a:1", Some(clock_ms), 10_000, 50).grade;
-        let text = |clock_ms| difference("a:1", Some(clock_ms), 10_000, 50).text;
+        let grade = |clock_ms| difference("a:1", clock_ms, 10_000, 50).grade;
+        let text = |clock_ms| difference("a:1", clock_ms, 10_000, 50).text;
         assert!(text(10_020).ends_with("agree") && text(10_060).contains("10 ms ahead"));
         assert!(text(9_900).contains("100 ms behind"));
         assert_eq!(

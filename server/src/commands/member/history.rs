@@ -1,14 +1,12 @@
 //! Waits until a new member has stored the history, which it fetches after its snapshot.
 
 use client::{Client, MemberStatus};
-use ctl::connect::{needs_upgrade, unexpected};
 use ctl::outcome::Failure;
 use ctl::timing::{POLL_INTERVAL, PROGRESS_INTERVAL};
-use protocol::{PeerState, Request, Response, Stat};
 use tokio::time::{Instant, sleep};
 
-use super::member;
 use super::progress::Progress;
+use super::{leader_stats, member};
 
 /// Waits until `node` has stored the whole history, so that another member may lose its data. If
 /// no member has the whole history, waits until `node` has stored all that is readable.
@@ -35,41 +33,18 @@ pub(super) async fn wait_until_stored(client: &Client, node: u64) -> Result<(), 
     }
 }
 
-/// Asks the leader. Before release 0.1.5, only the member itself knows.
+/// Asks the leader. A node that has just lost the leadership does not know.
 async fn is_stored(
     client: &Client,
     status: &MemberStatus,
     progress: &Progress,
 ) -> Result<bool, Failure> {
-    let peer = &status.peer;
-    let figures = match client.call(Request::Figures).await {
-        Ok(Response::Figures(figures)) => figures,
-        Ok(other) => return Err(unexpected(&other)),
-        // The snapshots of such an old release include the history.
-        Err(error) if needs_upgrade(&error) => return Ok(true),
-        Err(error) => return Err(error.into()),
-    };
-    let name = format!("history_stored_{}", peer.node);
-    if let Some(stored) = figures.iter().find(|figure| figure.name == name) {
-        let has_copy = |it: &Stat| it.name.starts_with("history_stored_") && it.value == 1;
-        let is_damaged = !figures.iter().any(has_copy);
-        return Ok(stored.value == 1 || is_damaged && has_the_rest(client, status, progress).await);
-    }
-    if !peer.connected || peer.state != PeerState::Replicate {
+    let figures = leader_stats(client).await?;
+    let Some(stored) = figures.get(&format!("history_stored_{}", status.peer.node)) else {
         return Ok(false);
-    }
-    match client.figures(&peer.addr).await {
-        Ok(own) => {
-            Ok(!own.contains_key("history_missing_below") && !own.contains_key("history_unsaved"))
-        }
-        Err(error) => {
-            let node = peer.node;
-            progress.notice(&format!(
-                "warning: cannot check whether node {node} has the whole history: {error}"
-            ));
-            Ok(true)
-        }
-    }
+    };
+    let has_copy = figures.iter().any(|(name, it)| name.starts_with("history_stored_") && *it == 1);
+    Ok(*stored == 1 || !has_copy && has_the_rest(client, status, progress).await)
 }
 
 /// Whether a member has stored all of the history that the others can supply. Warns if so.

@@ -35,8 +35,8 @@ data from the leader.
 The old log is moved to DIR/before-rebuild-1 (or -2, and so on), because it may hold the only \
 intact copy of data that is corrupt on the peers without their knowledge. Delete it after the \
 node has caught up and `holdfast status` reports no corruption. If the disk has no space for a \
-second log, the command changes nothing: free disk space, or add --force, which lets the node \
-delete the old log.
+second log, the command changes nothing: free disk space, or add --discard-old-log, which lets \
+the node delete the old log.
 
 The command first queries the nodes at --endpoints and their peers, and changes nothing unless one \
 of them is known to have a complete, intact copy of the data.
@@ -66,10 +66,13 @@ pub(super) struct RebuildArgs {
     /// Confirm that the node's data is to be discarded
     #[arg(long)]
     yes: bool,
-    /// Skip the peer check, and delete the old log if there is no space to keep it; data that
-    /// exists only in that log is then lost permanently
-    #[arg(long, visible_alias = "even-if-last")]
+    /// Skip the check that another node has an intact copy of the data
+    #[arg(long)]
     force: bool,
+    /// Delete the old log if there is no space to keep it; data that exists only in that log is
+    /// then lost permanently
+    #[arg(long)]
+    discard_old_log: bool,
     #[command(flatten)]
     key: DataKeyArgs,
     #[command(flatten)]
@@ -134,7 +137,7 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
 
 /// Moves the node's old log to a backup directory, and returns that directory's path. Returns
 /// `None` if there is no log. Also returns `None` if there is no space to keep the log and
-/// `--force` allows discarding it.
+/// `--discard-old-log` allows discarding it.
 fn preserve(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     let dir = args.dir.display();
     let failed = |error| Failure::failed(format!("cannot move the old log in {dir}: {error}"));
@@ -142,7 +145,7 @@ fn preserve(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     if old.has_space_for_copy().map_err(failed)? {
         return old.preserve().map(Some).map_err(failed);
     }
-    if args.force {
+    if args.discard_old_log {
         return Ok(None);
     }
     let mib = old.bytes >> 20;
@@ -151,8 +154,8 @@ fn preserve(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
          is unchanged"
     ))
     .hint(
-        "free disk space, or copy the directory elsewhere and add --force, which deletes the \
-         old log",
+        "free disk space, or copy the directory elsewhere and add --discard-old-log, which \
+         deletes the old log",
     ))
 }
 

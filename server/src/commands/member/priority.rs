@@ -18,7 +18,7 @@ pub(super) struct Priorities {
 }
 
 impl Priorities {
-    /// Asks the leader. A release without priorities reports none.
+    /// Asks the leader.
     pub(super) async fn read(client: &Client) -> Result<Priorities, Failure> {
         Ok(Priorities::from_stats(&leader_stats(client).await?))
     }

@@ -2,21 +2,18 @@
 //! or leadership change.
 //!
 //! The checks run on the client side, using the leader's member list and a survey of the
-//! members. That lets `--force` skip them, and makes them work against older nodes. Member removals
-//! are checked by the leader instead.
+//! members. That lets `--force` skip them. Member removals are checked by the leader instead.
 
 use client::{Client, MemberRole, MemberStatus, Members};
-use ctl::connect::ConnectArgs;
 use ctl::outcome::Failure;
 use ctl::output::notice;
-use ctl::status::collect_report;
 use ctl::timing::POLL_INTERVAL;
 use raft::{Quorums, VOTERS_MAX};
 use support::cluster_report::ClusterReport;
-use support::quorum::{Election, Shortfall, majority};
+use support::quorum::Election;
 use tokio::time::{Instant, sleep};
 
-use super::{CONNECT_GRACE, is_complete, leader_stats, member, survey};
+use super::{CONNECT_GRACE, leader_stats, member, survey};
 
 /// The `--force` flag that skips the reachability check.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -83,34 +80,6 @@ impl ForcePromotionArgs {
             ));
         }
         Ok(())
-    }
-}
-
-/// Checks the links among the other voters before the leader is removed, if a member of an earlier
-/// release keeps the leader from doing so.
-pub(super) async fn check_leader_removal(
-    client: &Client,
-    connect: &ConnectArgs,
-    members: &Members,
-    node: u64,
-) -> Result<(), Failure> {
-    if node != members.leader
-        || is_complete(&ClusterReport::from_stats(&leader_stats(client).await?), members)
-    {
-        return Ok(());
-    }
-    let stays = |it: &&MemberStatus| it.role == MemberRole::Voter && it.peer.node != node;
-    let voters: Vec<u64> = members.members.iter().filter(stays).map(|it| it.peer.node).collect();
-    let (report, quorum) = (collect_report(connect).await?, majority(voters.len()));
-    let election = Election { voters: &voters, quorum, candidates: &voters };
-    match election
-        .check(|id| report.running.contains(&id), |one, other| report.is_broken(one, other))
-    {
-        Err(found @ Shortfall::Unlinked(_)) => {
-            let message = format!("{found}, and the remaining voters would have no quorum");
-            Err(Failure::failed(message).hint("repair the connection first"))
-        }
-        Ok(()) | Err(Shortfall::Down(_)) => Ok(()),
     }
 }
 

@@ -85,12 +85,6 @@ pub(super) fn json(members: &Members, priorities: &Priorities, report: &ClusterR
             "peer_address": member.peer_addr,
             "match": member.peer.match_index,
             "lag": member.peer.lag_entries,
-            // Older names of the fields `address`, `peer_address`, `match` and `lag`, kept for
-            // compatibility.
-            "addr": member.peer.addr,
-            "peer_addr": member.peer_addr,
-            "match_index": member.peer.match_index,
-            "lag_entries": member.peer.lag_entries,
         })
     };
     json!({

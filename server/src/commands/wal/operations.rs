@@ -35,7 +35,7 @@ impl<'a> Summary<'a> {
                 ("put sequential", prefix, Some(value), describe_lifetime(life))
             }
             Operation::Append { key, value, life, .. } => {
-                ("append", key, Some(value), describe_lifetime(life))
+                ("put numbered", key, Some(value), describe_lifetime(life))
             }
             Operation::Log(operation) => {
                 let batch = Some(operation.value).filter(|value| !value.is_empty());

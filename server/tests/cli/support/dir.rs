@@ -75,7 +75,7 @@ pub(crate) struct Certificates(pub(crate) Dir);
 impl Certificates {
     pub(crate) fn new() -> Certificates {
         let certificates = Certificates(Dir::new());
-        certificates.issue("authority");
+        certificates.issue("ca");
         certificates.issue("node node 127.0.0.2 127.0.0.3");
         certificates
     }

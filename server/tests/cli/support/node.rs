@@ -146,6 +146,20 @@ impl Node {
         (Process::spawn(&mut shell), terminal)
     }
 
+    /// Builds the input of `holdfast txn` that puts `count` numbered keys.
+    pub(crate) fn numbered_puts(prefix: &str, value: &str, count: usize) -> Vec<u8> {
+        let put = serde_json::json!({ "put_numbered": { "prefix": prefix, "value": value } });
+        serde_json::Value::from(vec![put; count]).to_string().into()
+    }
+
+    /// Puts `count` numbered keys in one transaction, and returns the last number.
+    #[track_caller]
+    pub(crate) fn put_numbered(&self, prefix: &str, value: &str, count: usize) -> u64 {
+        let input = Node::numbered_puts(prefix, value, count);
+        let keys = run_with_input(&mut self.client(&["txn"]), &input).expect(0, &[]);
+        keys.text().lines().last().unwrap().strip_prefix(prefix).unwrap().parse().unwrap()
+    }
+
     /// Runs `work` with a client of the library.
     pub(crate) fn with_client<T>(
         &self,

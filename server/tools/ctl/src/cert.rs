@@ -55,7 +55,6 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Create a certificate authority (CA) that signs node and user certificates
-    #[command(visible_alias = "authority")]
     Ca {
         /// Validity period in days
         #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error};
-use protocol::{Consistency, ErrorCode, Request, Response};
+use protocol::{Consistency, Request, Response};
 use support::units::parse_duration;
 
 use crate::outcome::Failure;
@@ -180,20 +180,11 @@ impl Cluster {
         for endpoint in &self.endpoints {
             match self.client.call_endpoint(endpoint, request.clone()).await {
                 Ok(response) => return Ok(response),
-                // Once a node has replied that it is too old for the request, keep that error. It
-                // is more informative than a later connection error.
-                Err(error) if !needs_upgrade(&last) => last = error,
-                Err(_) => {}
+                Err(error) => last = error,
             }
         }
         Err(last)
     }
-}
-
-/// Whether `error` means that the node or cluster runs a release that does not support the request.
-/// The caller may fall back to an older request type.
-pub fn needs_upgrade(error: &Error) -> bool {
-    matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending)
 }
 
 /// The `--revision` flag of commands that can read at a past revision.
@@ -221,7 +212,7 @@ pub fn revision_arg(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses the position of a record or a message, for clap.
+/// Parses the position of a message, for clap.
 pub(crate) fn position_arg(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected a position, which is a non-negative integer")
 }
@@ -242,7 +233,7 @@ impl FreshnessArgs {
 }
 
 /// Parses a duration with a unit, such as `5s`, for clap.
-pub fn duration_arg(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration_arg(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|allowed| format!("expected {allowed}"))
 }
 

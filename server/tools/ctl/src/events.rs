@@ -17,7 +17,7 @@ const COMPACTED_HINT: &str = "resynchronize from the current state: run `holdfas
     run `holdfast range -o json` and resume after the revision that it reports";
 
 /// Names the net effect of a revision on a key: `created`, `set` or `deleted`.
-pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
+pub(crate) fn verb(revision: u64, item: Option<&Item>) -> &'static str {
     match item {
         None => "deleted",
         Some(item) if item.create_revision == revision => "created",
@@ -33,7 +33,7 @@ fn verb_of(event: &Event) -> &'static str {
 }
 
 /// Formats an event as tab-separated revision, change type, key and value, without a newline.
-pub fn line(event: &Event, values: Values, escaping: Escaping) -> Vec<u8> {
+pub(crate) fn line(event: &Event, values: Values, escaping: Escaping) -> Vec<u8> {
     let mut line = format!("{}\t{}\t", event.revision, verb_of(event)).into_bytes();
     // The rest of a key after a tab would pass for the value.
     let key_escaping = if event.key.contains(&b'\t') { Escaping::Terminal } else { escaping };
@@ -46,7 +46,7 @@ pub fn line(event: &Event, values: Values, escaping: Escaping) -> Vec<u8> {
 }
 
 /// Converts an event to a JSON object without its revision, time and user.
-pub fn change(event: &Event, values: Values) -> Map<String, Value> {
+pub(crate) fn change(event: &Event, values: Values) -> Map<String, Value> {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", &event.key);
     if let Some(item) = &event.item {
@@ -63,7 +63,7 @@ pub fn change(event: &Event, values: Values) -> Map<String, Value> {
 }
 
 /// Converts an event to a JSON object that includes its revision, time and user.
-pub fn object(event: &Event, values: Values) -> Value {
+pub(crate) fn object(event: &Event, values: Values) -> Value {
     let mut object = change(event, values);
     object.insert("revision".to_owned(), Value::from(event.revision));
     if event.time_ms > 0 {
@@ -76,7 +76,7 @@ pub fn object(event: &Event, values: Values) -> Value {
 }
 
 /// A watch that keeps retrying while the cluster is unavailable.
-pub struct RetryingWatch {
+pub(crate) struct RetryingWatch {
     watcher: Watcher,
     /// The events received so far for an incomplete revision. The initial listing of existing keys
     /// is also buffered here until it is complete.
@@ -89,7 +89,7 @@ pub struct RetryingWatch {
 
 impl RetryingWatch {
     /// Starts a watch at the position that `watch` specifies. Fails if the cluster is unreachable.
-    pub async fn watch(client: &Client, watch: Watch) -> Result<RetryingWatch, Failure> {
+    pub(crate) async fn watch(client: &Client, watch: Watch) -> Result<RetryingWatch, Failure> {
         let watcher = client.watch(watch).await.map_err(failure_of)?;
         Ok(RetryingWatch {
             watcher,
@@ -100,13 +100,13 @@ impl RetryingWatch {
     }
 
     /// Starts a watch that first reports every existing key in `range`, and then all changes.
-    pub fn mirror(client: &Client, range: KeyRange) -> RetryingWatch {
+    pub(crate) fn mirror(client: &Client, range: KeyRange) -> RetryingWatch {
         let watcher = client.mirror(range);
         RetryingWatch { watcher, partial: Vec::new(), has_connected: false, is_logged_out: false }
     }
 
     /// Waits for the next batch of events.
-    pub async fn next(&mut self) -> Result<Vec<Event>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<Event>, Failure> {
         loop {
             match self.watcher.next().await {
                 Ok(events) => {
@@ -127,7 +127,7 @@ impl RetryingWatch {
     /// Waits for one or more complete revisions, and returns their events grouped by revision. The
     /// initial listing of existing keys counts as one revision, even if it is empty. A watch that
     /// does not wait for new events returns an empty list once it has caught up.
-    pub async fn next_revisions(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
+    pub(crate) async fn next_revisions(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
         loop {
             let is_snapshot = self.watcher.upto().is_none();
             let events = self.next().await?;
@@ -150,7 +150,7 @@ impl RetryingWatch {
     }
 
     /// The revision up to which all events have been received.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.watcher.upto().map_or(0, |upto| upto.revision)
     }
 }
@@ -158,7 +158,7 @@ impl RetryingWatch {
 /// Decides whether to retry after `failure`. If the cluster is unavailable, prints a warning,
 /// pauses and returns `Ok`. Returns any other failure as an error, because a retry would not fix
 /// it.
-pub async fn wait_if_unavailable(failure: Failure) -> Result<(), Failure> {
+pub(crate) async fn wait_if_unavailable(failure: Failure) -> Result<(), Failure> {
     if failure.exit != Exit::Unavailable {
         return Err(failure);
     }

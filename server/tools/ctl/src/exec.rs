@@ -92,7 +92,7 @@ pub fn own_program() -> Result<Command, Failure> {
 
 /// Sets the process name for `ps` and `pkill`. A process started through `CURRENT_EXE` would otherwise
 /// be named `exe`.
-pub fn show_name(name: &CStr) {
+pub(crate) fn show_name(name: &CStr) {
     // Ignore errors: the process name is only cosmetic.
     set_name(name).ok();
 }
@@ -106,7 +106,7 @@ pub fn parent_flag() -> [String; 2] {
 
 /// Whether an external command starts in the terminal's foreground.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Placement {
+pub(crate) enum Placement {
     /// In the background, or without a terminal.
     Background,
     /// The command's process group becomes the terminal's foreground group.
@@ -115,7 +115,7 @@ pub enum Placement {
 
 /// Builds a `Command` that runs an external program. The kernel kills that program when this
 /// process exits.
-pub fn command(external: &[OsString], placement: Placement) -> Result<Command, Failure> {
+pub(crate) fn command(external: &[OsString], placement: Placement) -> Result<Command, Failure> {
     let mut command = own_program()?;
     command.arg(NAME).args(parent_flag());
     if placement == Placement::Foreground {
@@ -126,7 +126,7 @@ pub fn command(external: &[OsString], placement: Placement) -> Result<Command, F
 }
 
 /// Converts the exit status of an external command to the exit code of this process.
-pub fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
+pub(crate) fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
     let status =
         status.map_err(|error| Failure::failed(format!("cannot wait for the command: {error}")))?;
     if let Some(signal) = status.signal() {
@@ -141,7 +141,7 @@ pub fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
 ///
 /// A shell aborts a loop or script only if SIGINT killed the child, not if the child exited with
 /// code 130.
-pub fn end_interrupted() -> Result<(), Failure> {
+pub(crate) fn end_interrupted() -> Result<(), Failure> {
     let error = own_program()?.args([NAME, INTERRUPTED_FLAG]).exec();
     Err(Failure::failed(format!("cannot terminate with SIGINT: {error}")))
 }

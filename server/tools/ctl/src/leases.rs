@@ -6,7 +6,6 @@ use client::{BulkClient, Event, Expiry};
 use protocol::{BulkRequest, BulkResponse, LeaseStatus};
 use serde_json::{Map, Value};
 
-use crate::connect::needs_upgrade;
 use crate::outcome::{Exit, Failure};
 
 /// The cache is emptied when it holds this many sessions.
@@ -63,8 +62,6 @@ impl LeaseCache {
         loop {
             match self.client.call_all(&requests).await {
                 Ok(responses) => return Ok(responses.into_iter().flat_map(leases_of).collect()),
-                // Report no leases, because a cluster has none until all its nodes support leases.
-                Err(error) if needs_upgrade(&error) => return Ok(Vec::new()),
                 Err(error) => {
                     let failure = Failure::from(error);
                     if failure.exit != Exit::Unavailable {

@@ -4,7 +4,6 @@
 //! These commands reach a cluster only through the client library. No server crate imports them.
 
 pub mod access;
-pub mod append;
 pub mod cert;
 pub mod compact;
 pub mod completions;
@@ -15,11 +14,11 @@ pub mod del;
 mod delivery;
 pub mod elect;
 mod escape;
-pub mod events;
+mod events;
 pub mod exec;
 pub mod get;
 pub mod history;
-pub mod hold;
+mod hold;
 mod leases;
 mod lines;
 pub mod lock;
@@ -38,11 +37,10 @@ pub mod status;
 pub mod steps;
 pub mod table;
 pub mod tail;
-pub mod terminal;
+mod terminal;
 pub mod timing;
 pub mod top;
 pub mod tree;
-pub mod trim;
 pub mod txn;
 pub mod watch;
 mod write_session;

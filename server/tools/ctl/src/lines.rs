@@ -5,8 +5,6 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
-use bytes::Bytes;
-use protocol::VALUE_BYTES_MAX;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
 
@@ -21,20 +19,13 @@ mod splitter;
 /// The size of the input buffer. It also bounds the total size of a batch's lines after the first.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The limit of an input whose receiver checks the size of each line.
-const ANY_VALUE: Limit = Limit { bytes_max: VALUE_BYTES_MAX, oversized: None, hint: None };
-
 /// The lines of stdin, without their line endings. Another thread reads them.
 pub(crate) struct Lines {
     batches: mpsc::Receiver<Result<Vec<Line>, Failure>>,
 }
 
 impl Lines {
-    pub(crate) fn stdin() -> Lines {
-        Lines::stdin_within(ANY_VALUE)
-    }
-
-    pub(crate) fn stdin_within(limit: Limit) -> Lines {
+    pub(crate) fn stdin(limit: Limit) -> Lines {
         let (sender, batches) = mpsc::channel(1);
         std::thread::spawn(move || {
             let deliver = |batch| sender.blocking_send(Ok(batch)).is_ok();
@@ -50,11 +41,6 @@ impl Lines {
     /// Returns `None` at the end of the input.
     pub(crate) async fn next_lines(&mut self) -> Result<Option<Vec<Line>>, Failure> {
         self.batches.recv().await.transpose()
-    }
-
-    /// Like [`Lines::next_lines`], but returns only their values.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
-        Ok(self.next_lines().await?.map(|lines| lines.into_iter().map(|line| line.value).collect()))
     }
 }
 
@@ -151,7 +137,12 @@ fn start_of(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use protocol::VALUE_BYTES_MAX;
+
     use super::*;
+
+    const ANY_VALUE: Limit = Limit { bytes_max: VALUE_BYTES_MAX, oversized: None, hint: None };
 
     /// Reads `input` one byte at a time, and returns its lines and the failure's message.
     fn read(input: &[u8]) -> (Vec<Bytes>, Option<String>) {

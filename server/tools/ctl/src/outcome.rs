@@ -107,9 +107,9 @@ impl From<Error> for Failure {
 }
 
 /// The hint for an authentication failure.
-pub const AUTH_HINT: &str = "authenticate with --user and --password-file, or with --token-file; \
-    for TLS, pass the cluster's CA certificate with --cacert and a client certificate with \
-    --cert and --key; `holdfast cert show FILE` inspects a certificate";
+pub(crate) const AUTH_HINT: &str = "authenticate with --user and --password-file, or with \
+    --token-file; for TLS, pass the cluster's CA certificate with --cacert and a client \
+    certificate with --cert and --key; `holdfast cert show FILE` inspects a certificate";
 
 fn exit_of(error: &Error) -> Exit {
     if error.code() == ErrorCode::BadRequest && !matches!(error, Error::Refused(_)) {

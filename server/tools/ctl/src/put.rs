@@ -102,7 +102,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     })
 }
 
-pub(crate) fn ttl_arg(text: &str) -> Result<Lifetime, String> {
+fn ttl_arg(text: &str) -> Result<Lifetime, String> {
     duration_within(text, KEY_TTL_MS_MIN..=KEY_TTL_MS_MAX, "1s to 3650d").map(Lifetime::from)
 }
 

@@ -69,7 +69,7 @@ pub struct Args {
 
 /// The arguments that select keys for read-only commands.
 #[derive(Clone, Debug, clap::Args)]
-pub struct KeysArgs {
+pub(crate) struct KeysArgs {
     /// The key prefix [default: all keys]
     #[arg(value_name = "PREFIX", conflicts_with_all = ["from", "to", "all"])]
     beginning: Option<OsString>,
@@ -83,7 +83,7 @@ pub struct KeysArgs {
 impl KeysArgs {
     /// Returns the selected key range, which defaults to all keys. `every_key` is a command line
     /// that selects all keys; error hints suggest it.
-    pub fn range(&self, every_key: &str) -> Result<KeyRange, Failure> {
+    pub(crate) fn range(&self, every_key: &str) -> Result<KeyRange, Failure> {
         reject_empty("PREFIX", self.beginning.as_ref(), every_key)?;
         self.range.select(self.beginning.as_ref(), KeyRange::prefix, every_key)
     }
@@ -91,7 +91,7 @@ impl KeysArgs {
 
 /// The `--prefix`, `--from` and `--to` flags, which select a key range.
 #[derive(Clone, Debug, clap::Args)]
-pub struct RangeArgs {
+pub(crate) struct RangeArgs {
     #[command(flatten)]
     prefix: PrefixArgs,
     /// Start of the key range (inclusive)
@@ -110,7 +110,7 @@ impl RangeArgs {
     /// An empty argument is rejected: it usually comes from an unset shell variable, and would
     /// select every key. The error's hint suggests the command line `every_key`, which selects all
     /// keys on purpose.
-    pub fn select(
+    pub(crate) fn select(
         &self,
         positional: Option<&OsString>,
         alone: impl FnOnce(Bytes) -> KeyRange,
@@ -130,19 +130,19 @@ impl RangeArgs {
     }
 
     /// Whether `--from` was given without `--to`.
-    pub fn has_only_start(&self) -> bool {
+    pub(crate) fn has_only_start(&self) -> bool {
         self.from.is_some() && self.to.is_none()
     }
 
     /// Whether `--prefix` was given without a value.
-    pub fn has_bare_prefix(&self) -> bool {
+    pub(crate) fn has_bare_prefix(&self) -> bool {
         self.prefix.prefix == Some(None)
     }
 }
 
 /// The prefix flag, accepted as `--prefix P` or in etcdctl's order, `P --prefix`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct PrefixArgs {
+pub(crate) struct PrefixArgs {
     /// Select by the prefix P; `P --prefix` is equivalent
     #[arg(long, value_name = "P")]
     #[expect(clippy::option_option, reason = "clap's type for a flag with an optional value")]
@@ -153,7 +153,7 @@ impl PrefixArgs {
     /// Returns the prefix, or `None` if `--prefix` was not given. If the flag has no value, the
     /// `positional` argument is the prefix. `every_key` is a command line that selects everything;
     /// error hints suggest it.
-    pub fn resolve(
+    pub(crate) fn resolve(
         &self,
         positional: Option<&OsString>,
         every_key: &str,
@@ -199,7 +199,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 }
 
 /// Prints at most `limit` keys of a scan.
-pub fn list(
+pub(crate) fn list(
     scan: Scan,
     limit: u64,
     connect: &ConnectArgs,

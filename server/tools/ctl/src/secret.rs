@@ -13,7 +13,7 @@ use crate::outcome::Failure;
 use crate::output::notice;
 
 /// The file name that stands for standard input.
-pub const STDIN: &str = "-";
+pub(crate) const STDIN: &str = "-";
 
 /// Reads the first line of a file; `-` is standard input.
 pub fn from_file(path: &Path) -> Result<String, Failure> {
@@ -42,7 +42,7 @@ fn first_line(
 
 /// Reads a token like [`from_file`], and trims surrounding whitespace. Unlike a password, a token
 /// cannot contain spaces.
-pub fn token_from_file(path: &Path) -> Result<String, Failure> {
+pub(crate) fn token_from_file(path: &Path) -> Result<String, Failure> {
     match first_line(path, token_of)?.as_str() {
         "" => Err(Failure::usage(format!("{}: its first line is blank", path.display()))),
         token => Ok(token.to_owned()),
@@ -51,7 +51,7 @@ pub fn token_from_file(path: &Path) -> Result<String, Failure> {
 
 /// Returns `path` if the client can reread the secret from that file on each reconnect. Returns
 /// `None` for standard input, which can be read only once.
-pub fn reloadable_path(path: PathBuf) -> Option<PathBuf> {
+pub(crate) fn reloadable_path(path: PathBuf) -> Option<PathBuf> {
     (path != Path::new(STDIN)).then_some(path)
 }
 

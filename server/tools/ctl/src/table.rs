@@ -67,7 +67,7 @@ pub fn cell(bytes: &[u8]) -> String {
 
 /// Formats a key and its item as a table row: the key, its last modified revision, its version and,
 /// if shown, its value.
-pub fn item_row(key: &[u8], item: &Item, values: Values) -> Vec<String> {
+pub(crate) fn item_row(key: &[u8], item: &Item, values: Values) -> Vec<String> {
     let mut row = vec![cell(key), item.mod_revision.to_string(), item.version.to_string()];
     if values == Values::Shown {
         row.push(cell(&item.value));

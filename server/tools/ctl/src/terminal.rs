@@ -14,28 +14,28 @@ use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 /// The controlling terminal of this process.
 #[derive(Debug)]
-pub struct Terminal(File);
+pub(crate) struct Terminal(File);
 
 impl Terminal {
     /// Opens the controlling terminal. Returns `None` if there is none, as in a system service.
-    pub fn open() -> Option<Terminal> {
+    pub(crate) fn open() -> Option<Terminal> {
         File::open("/dev/tty").ok().map(Terminal)
     }
 
     /// Whether the process group of this process is in the foreground.
-    pub fn is_ours(&self) -> bool {
+    pub(crate) fn is_ours(&self) -> bool {
         tcgetpgrp(&self.0).is_ok_and(|group| Some(group) == own_group())
     }
 
     /// Puts the process group of this process in the foreground.
-    pub fn take(&self) {
+    pub(crate) fn take(&self) {
         if let Some(group) = own_group() {
             self.give_to(group);
         }
     }
 
     /// Puts `group` in the foreground. Also works while this process is in the background.
-    pub fn give_to(&self, group: Pid) {
+    pub(crate) fn give_to(&self, group: Pid) {
         // Ignore errors: the group may have exited, or the terminal may have been closed.
         with_signal_blocked(Signal::SIGTTOU, || tcsetpgrp(&self.0, group).ok());
     }
@@ -49,7 +49,7 @@ fn own_group() -> Option<Pid> {
 
 /// Whether stdin or stdout is a pipe. Another command in the pipeline may need the terminal, as in
 /// `… | less`.
-pub fn in_pipeline() -> bool {
+pub(crate) fn in_pipeline() -> bool {
     is_pipe(std::io::stdin()) || is_pipe(std::io::stdout())
 }
 
@@ -58,7 +58,7 @@ fn is_pipe(file: impl AsFd) -> bool {
 }
 
 /// Runs `work` with `signal` blocked on this thread.
-pub fn with_signal_blocked<T>(signal: Signal, work: impl FnOnce() -> T) -> T {
+pub(crate) fn with_signal_blocked<T>(signal: Signal, work: impl FnOnce() -> T) -> T {
     let before = SigSet::from_iter([signal]).thread_swap_mask(SigmaskHow::SIG_BLOCK);
     let result = work();
     // Restore the previous signal mask.

@@ -3,9 +3,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
+use protocol::Operation;
 use support::text::{self, ReadError};
 
-use self::json::Transaction;
 use self::script::Script;
 use crate::connect::{ConnectArgs, block_on};
 use crate::outcome::{Exit, Failure};
@@ -59,9 +59,10 @@ A `value` compares as a byte string, so \"9\" is greater than \"10\". To compare
 integer, as `add` reads it, write {\"key\": \"stock\", \"counter\": {\">\": 10}}, or \
 counter(\"stock\") > \"10\" in the first format.
 
-An `append` adds a record to a prefix, as `holdfast append` does: \
-{\"append\": {\"prefix\": \"orders/\", \"value\": \"paid\"}}. A transaction with an `append` \
-may have a `require`, but no `if` or `put_sequential`.
+A `put_numbered` writes a key that consists of a prefix and a rising number of 20 digits: \
+{\"put_numbered\": {\"prefix\": \"orders/\", \"value\": \"paid\"}}. A transaction with a \
+`put_numbered` may have a `require`, but no `if` or `put_sequential`. It does not append to a log; \
+`holdfast log append` does.
 
 All gets together return at most 1 MiB. If a get without a limit does not fit, the exit code is 1, \
 and nothing is changed.
@@ -91,33 +92,28 @@ pub struct Args {
 
 /// Runs `holdfast txn`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let Transaction { operations, is_append } =
+    let operations =
         if args.file.is_none() && io::stdin().is_terminal() { prompt()? } else { read(args)? };
     let request = async {
         let client = args.connect.cluster()?.client;
-        let operations = operations.iter().cloned();
-        if is_append {
-            Ok(client.append_transaction(operations).await?)
-        } else {
-            Ok(client.transaction(operations).await?)
-        }
+        Ok(client.transaction(operations.iter().cloned()).await?)
     };
     let reply = block_on(request)?;
     report::write(&operations, &reply, args.output.format)
 }
 
 /// Prompts for the three blocks of a transaction at the terminal.
-fn prompt() -> Result<Transaction, Failure> {
+fn prompt() -> Result<Vec<Operation>, Failure> {
     let lines = io::stdin().lines().map(|line| line.map_err(|error| unreadable("stdin", &error)));
     let mut script = Script { name: "stdin", lines, number: 0 };
     let operation = script.read(|what| {
         // A failed write to stderr cannot be reported anywhere.
         writeln!(io::stderr(), "{what}").ok();
     })?;
-    Ok(Transaction { operations: vec![operation], is_append: false })
+    Ok(vec![operation])
 }
 
-fn read(args: &Args) -> Result<Transaction, Failure> {
+fn read(args: &Args) -> Result<Vec<Operation>, Failure> {
     let (name, text) = match &args.file {
         Some(path) => (path.display().to_string(), text::read(path, INPUT_MIB_MAX)),
         None => ("stdin".to_owned(), text::read_from(io::stdin(), INPUT_MIB_MAX)),
@@ -138,7 +134,7 @@ fn read(args: &Args) -> Result<Transaction, Failure> {
     let mut script = Script { name: &name, lines, number: 0 };
     let operation = script.read(|_| {})?;
     script.end()?;
-    Ok(Transaction { operations: vec![operation], is_append: false })
+    Ok(vec![operation])
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {

@@ -229,7 +229,7 @@ impl LineStream<'_> {
     /// Sends the lines that the producer has not stored yet, and passes on their numbers and
     /// receipts.
     async fn send(&self, receipts: mpsc::Sender<(u64, Receipt)>) -> Result<(), Failure> {
-        let (mut lines, mut number) = (Lines::stdin_within(self.limit), 0);
+        let (mut lines, mut number) = (Lines::stdin(self.limit), 0);
         let mut resumption = Some(self.producer.resumption());
         loop {
             let batch = if resumption.as_ref().is_some_and(Resumption::is_complete) {

@@ -83,7 +83,7 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Returns `None` if the node is too old to list the producers, or the log is being restored.
+/// Returns `None` if the log is being restored, or the node runs 0.1.6, which lists no producers.
 async fn producers_of(
     client: &Client,
     log: &LogStatus,

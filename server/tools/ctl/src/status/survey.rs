@@ -17,7 +17,7 @@ pub(crate) struct Node {
     pub(crate) address: String,
     /// The node's status, or the reason why the request failed.
     pub(crate) status: Result<NodeStatus, ProbeFailure>,
-    /// The node's statistics by name. Empty if the node is too old to report them.
+    /// The node's statistics by name. Empty if the node did not answer that request.
     pub(crate) figures: BTreeMap<String, u64>,
     /// The leader's replication status for this node, including its lag. `None` if this node is the
     /// leader, or if there is no leader.
@@ -91,9 +91,9 @@ pub(super) fn cluster_report(nodes: &[Node]) -> ClusterReport {
     let mut answers: Vec<_> =
         nodes.iter().filter_map(|node| Some((node.status.as_ref().ok()?, &node.figures))).collect();
     answers.sort_by_key(|(status, _)| Reverse(status.applied_index));
-    let reports = answers.into_iter().map(|(status, stats)| ClusterReport::of_node(status, stats));
+    let reports = answers.into_iter().map(|(_, stats)| ClusterReport::from_stats(stats));
     let mut reports: Vec<_> = reports.collect();
-    // The nodes of earlier releases report neither members nor alarms.
+    // A node whose statistics are missing must not hide the alarms that the others report.
     reports.sort_by_key(|report| report.members.is_empty());
     reports.into_iter().reduce(ClusterReport::merged).unwrap_or_default()
 }
@@ -260,8 +260,8 @@ pub(crate) mod tests {
         ]
     }
 
-    /// Sample status results for three nodes. Node 1 is the leader, node 2 runs an older release
-    /// and reports no statistics, and node 3 is down.
+    /// Sample status results for three nodes. Node 1 is the leader, node 2 has sent no
+    /// statistics, and node 3 is down.
     pub(crate) fn nodes() -> Vec<Node> {
         let mut nodes = assemble(probes());
         let figures = [("history_revision", 12), ("history_ms", 150_000), ("history_changes", 60)];
@@ -306,25 +306,9 @@ pub(crate) mod tests {
         assert!(nodes.iter().map(|node| node.id).eq([1, 2, 3].map(Some)));
     }
 
-    /// Regression: only the leader's links were shown. These nodes send no report of their own.
+    /// Regression: a node without statistics came first, and hid the alarm that another reported.
     #[test]
-    fn broken_link_between_followers_of_an_earlier_release_is_reported() {
-        let cut = |node, addr| PeerStatus { connected: false, ..peer(node, addr, 0) };
-        let statuses = [
-            ("a:1", status(1, Role::Leader, vec![peer(2, "b:1", 0), peer(3, "c:1", 0)])),
-            ("b:1", status(2, Role::Follower, vec![peer(1, "a:1", 0), cut(3, "c:1")])),
-            ("c:1", status(3, Role::Follower, vec![peer(1, "a:1", 0), cut(2, "b:1")])),
-        ];
-        let nodes = assemble(statuses.map(|(at, status)| (at.to_owned(), Ok(status))).into());
-        let warnings = cluster_report(&nodes).warnings();
-        assert!(
-            warnings.iter().map(|it| (it.name, &it.nodes[..])).eq([("broken_link", &[2, 3][..])])
-        );
-    }
-
-    /// Regression: a node of an earlier release came first, and hid the alarm that another reported.
-    #[test]
-    fn alarm_is_reported_beside_a_node_of_an_earlier_release() {
+    fn alarm_is_reported_beside_a_node_without_statistics() {
         let mut nodes = nodes();
         let stats = [("member_2", 0), ("conditions_2", 1 << 7)];
         nodes[1].figures = stats.map(|(name, value)| (name.to_owned(), value)).into();

@@ -120,8 +120,7 @@ fn plaintext(node: &Node, nodes: &[Node]) -> Option<String> {
     ))
 }
 
-/// Lists the nodes by version, and states the cluster's feature level if a node reports it.
-/// Releases before 0.1.4 do not.
+/// Lists the nodes by version, and states the cluster's feature level.
 fn versions(nodes: &[Node]) -> Option<String> {
     let mut ids: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for status in nodes.iter().filter_map(|node| node.status.as_ref().ok()) {
@@ -313,10 +312,10 @@ node 3: c:1 refused
     #[test]
     fn mixed_cluster_shows_each_version_and_the_pending_feature_level() {
         let mut nodes = nodes();
-        "0.1.4".clone_into(&mut nodes[0].status.as_mut().unwrap().version);
-        let levels = [("feature_level", 1), ("feature_level_max", 5)];
+        "0.2.0".clone_into(&mut nodes[0].status.as_mut().unwrap().version);
+        let levels = [("feature_level", 12), ("feature_level_max", 13)];
         nodes[0].figures.extend(levels.map(|(name, level)| (name.to_owned(), level)));
-        let line = "versions: 0.1.0 (node 2), 0.1.4 (node 1); feature level 1, which rises to 5 \
+        let line = "versions: 0.1.0 (node 2), 0.2.0 (node 1); feature level 12, which rises to 13 \
             once all members support that";
         assert_eq!(versions(&nodes).unwrap(), line);
         assert_eq!(versions(&nodes[2..]), None);

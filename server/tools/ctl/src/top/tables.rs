@@ -41,7 +41,7 @@ fn summary(nodes: &[Rates]) -> String {
     let Some(status) = reported.iter().max_by_key(|status| status.applied_index) else {
         return led;
     };
-    // Releases before 0.1.4 report only a count that includes the records of users and znodes.
+    // The count in the status includes the keys that store users and znodes.
     let counts = nodes.iter().filter_map(|Rates { node, .. }| {
         Some((node.status.as_ref().ok()?.applied_index, *node.figures.get("application_keys")?))
     });

@@ -12,35 +12,30 @@ use super::super::outcome::Failure;
 mod input;
 mod unique;
 
-const APPEND_RULE: &str = "no `if` or `put_sequential` in a transaction with an `append`; a `require` can replace an `if`";
+const NUMBERED_RULE: &str = "no `if` or `put_sequential` in a transaction with a `put_numbered`; \
+    a `require` can replace an `if`";
 
 type Result<T> = std::result::Result<T, Failure>;
 
-/// A parsed transaction.
-pub(super) struct Transaction {
-    pub(super) operations: Vec<Operation>,
-    /// Whether each [`Operation::PutSequential`] appends a record.
-    pub(super) is_append: bool,
-}
-
 /// Parses the transaction in `text`. `name` identifies the input in error messages.
-pub(super) fn transaction(name: &str, text: &str) -> Result<Transaction> {
+pub(super) fn transaction(name: &str, text: &str) -> Result<Vec<Operation>> {
     let value = unique::parse(text).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
     let all = JsonValue::top(name, &value);
     let inputs = if value.is_object() { vec![all] } else { all.list()? };
     let operations = inputs.iter().map(operation).collect::<Result<_>>()?;
     let find = |field| inputs.iter().find(|input| input.value.get(field).is_some());
-    let is_append = find("append").is_some();
-    if is_append && let Some(other) = find("if").or_else(|| find("put_sequential")) {
-        return Err(other.expected(APPEND_RULE));
+    if find("put_numbered").is_some()
+        && let Some(other) = find("if").or_else(|| find("put_sequential"))
+    {
+        return Err(other.expected(NUMBERED_RULE));
     }
-    Ok(Transaction { operations, is_append })
+    Ok(operations)
 }
 
 /// Parses an operation in a branch of an `if`.
 fn branch_operation(input: &JsonValue<'_>) -> Result<Operation> {
-    if input.value.get("append").is_some() {
-        return Err(input.expected(APPEND_RULE));
+    if input.value.get("put_numbered").is_some() {
+        return Err(input.expected(NUMBERED_RULE));
     }
     operation(input)
 }
@@ -67,11 +62,17 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
         Operation::Delete(deleted_range(&delete)?)
     } else if let Some(add) = fields.take("add") {
         self::add(&add)?
-    } else if let Some(put) = fields.take("append").or_else(|| fields.take("put_sequential")) {
+    } else if let Some(put) = fields.take("put_numbered") {
+        let (prefix, value, life) = self::put(&put, "prefix")?;
+        Operation::put_numbered(life, prefix, value)
+    } else if let Some(put) = fields.take("put_sequential") {
         let (prefix, value, life) = self::put(&put, "prefix")?;
         Operation::PutSequential { prefix, value, life }
     } else if let Some(advance) = fields.take("advance") {
         self::advance(&advance)?
+    } else if input.value.get("append").is_some() {
+        let failure = input.expected("`put_numbered`, which has replaced `append`");
+        return Err(failure.hint("it writes a key; `holdfast log append` appends to a log"));
     } else {
         return Err(fields.missing_field_error());
     };
@@ -80,7 +81,7 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
 }
 
 /// Parses the key, value and lifetime of a put. `key` names the JSON field to read the key from:
-/// `key` for a plain put, or `prefix` for an append or a sequential put.
+/// `key` for a plain put, or `prefix` for a numbered or a sequential put.
 fn put(input: &JsonValue<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
     let mut fields = input.fields()?;
     let key = fields.take_key(key)?.ok_or_else(|| fields.missing_field_error())?;
@@ -234,7 +235,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> std::result::Result<Vec<Operation>, String> {
-        transaction("stdin", text).map(|it| it.operations).map_err(|failure| failure.message)
+        transaction("stdin", text).map_err(|failure| failure.message)
     }
 
     #[test]
@@ -294,7 +295,7 @@ mod tests {
             (
                 "[{}]",
                 ".[0]: found `{}`",
-                "`if`, `require`, `put`, `get`, `del`, `add`, `append`, `put_sequential` or `advance`",
+                "`if`, `require`, `put`, `get`, `del`, `add`, `put_numbered`, `put_sequential` or `advance`",
             ),
             ("[{\"set\": 1}]", ".[0]: found `{\"set\":1}`", "`put`"),
             (r#"{"put": {"key": "k"}}"#, r#".put: found `{"key":"k"}`"#, "`value`"),

@@ -83,9 +83,10 @@ fn render(
             (Operation::Read(scan), OperationResult::Read { items, .. }) => {
                 items.iter().flat_map(|item| line(item, values_of(scan), escaping)).collect()
             }
-            (Operation::PutSequential { .. }, OperationResult::Created(key)) => {
-                [&escaping.field(key), &b"\n"[..]].concat()
-            }
+            (
+                Operation::PutSequential { .. } | Operation::PutNumbered { .. },
+                OperationResult::Created(key),
+            ) => [&escaping.field(key), &b"\n"[..]].concat(),
             (Operation::Put { .. } | Operation::Advance { .. }, OperationResult::Done) => {
                 format!("revision {revision}\n").into()
             }
@@ -107,7 +108,10 @@ fn objects(operations: &[Operation], results: &[OperationResult]) -> Result<Valu
             Operation::Require(_) | Operation::Put { .. } | Operation::Advance { .. },
             OperationResult::Done,
         ) => Ok(json!({})),
-        (Operation::PutSequential { .. }, OperationResult::Created(key)) => {
+        (
+            Operation::PutSequential { .. } | Operation::PutNumbered { .. },
+            OperationResult::Created(key),
+        ) => {
             let mut created = Map::new();
             insert_bytes(&mut created, "key", key);
             Ok(created.into())
