@@ -5,13 +5,25 @@ use std::path::Path;
 
 use super::{Package, assert_no_violations, packages};
 
+/// The layers of `ARCHITECTURE.md`, as folders. A package may depend on the packages of its own
+/// folder, of [`LIBRARIES`], and of the folders in its row. The first matching row counts.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("server/core", &[]),
+    ("server/api", &["server/core"]),
+    ("server/node", &["server/core", "server/api"]),
+    ("server/tools", &["server/core", "server/api", "clients"]),
+    ("server", &["clients"]),
+    ("clients", &[]),
+];
+
+/// The libraries below all layers.
+const LIBRARIES: [&str; 4] = ["engine", "raft", "protocol", "tls"];
+
 /// The allowed dependencies of each package, keyed by the package's directory. A row names only
 /// packages of earlier rows, which rules out cycles.
 ///
-/// `server/tools/ctl`, `server/tools/backup` and `server/tools/migrate` are clients. The node's crates must not use
-/// them; only the `server` binary depends on both client and node crates. A front end for another
-/// client protocol may depend only on `server/core/service`, `protocol`, `tls` and the crates that define
-/// its own data.
+/// The table is stricter than [`LAYERS`]. A front end reaches the replica and the state only
+/// through the service. A tool is a client, and shares only data formats with the node.
 #[rustfmt::skip]
 const ALLOWED: &[(&str, &[&str])] = &[
     ("engine", &[]),
@@ -21,47 +33,55 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tls", &[]),
     ("clients/rust", &["protocol", "tls"]),
 
-    ("server/api/etcd-api", &[]),
-    ("server/api/http2", &[]),
     ("server/core/support", &["engine", "raft", "protocol", "tls"]),
     ("server/core/mutant", &[]),
-    ("server/tools/objects", &["server/core/support"]),
     ("server/core/znode", &["protocol"]),
     ("server/core/state", &["engine", "protocol", "server/core/mutant", "server/core/znode"]),
     ("server/core/etcd-auth", &["protocol", "server/core/support", "server/core/state"]),
-    ("server/api/etcd-snapshot", &["protocol", "server/api/etcd-api", "server/core/state", "server/core/etcd-auth"]),
-    ("server/core/replica", &["engine", "raft", "protocol", "server/core/support", "server/core/state"]),
+    ("server/core/replica", &[
+        "engine", "raft", "protocol", "server/core/support", "server/core/state",
+    ]),
     ("server/core/service", &[
-        "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state", "server/core/replica",
-        "server/core/etcd-auth", "server/core/znode",
-    ]),
-    ("server/api/etcd", &[
-        "protocol", "tls", "server/api/etcd-api", "server/api/etcd-snapshot", "server/api/http2",
-        "server/core/service", "server/core/support", "server/core/mutant",
-    ]),
-    ("server/api/zookeeper", &["protocol", "tls", "server/core/znode", "server/core/service"]),
-    ("server/node", &[
-        "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state", "server/core/replica",
-        "server/core/service", "server/api/etcd", "server/api/zookeeper", "server/core/znode",
+        "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state",
+        "server/core/replica", "server/core/etcd-auth", "server/core/znode",
     ]),
 
+    ("server/api/etcd-api", &[]),
+    ("server/api/http2", &[]),
+    ("server/api/etcd-snapshot", &[
+        "protocol", "server/core/state", "server/core/etcd-auth", "server/api/etcd-api",
+    ]),
+    ("server/api/etcd", &[
+        "protocol", "tls", "server/core/service", "server/core/support", "server/core/mutant",
+        "server/api/etcd-api", "server/api/etcd-snapshot", "server/api/http2",
+    ]),
+    ("server/api/zookeeper", &["protocol", "tls", "server/core/znode", "server/core/service"]),
+
+    ("server/node", &[
+        "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state",
+        "server/core/replica", "server/core/service", "server/core/znode", "server/api/etcd",
+        "server/api/zookeeper",
+    ]),
+
+    ("server/tools/objects", &["server/core/support"]),
     ("server/tools/ctl", &[
-        "engine", "raft", "protocol", "tls", "clients/rust", "server/core/support", "server/core/state",
-        "server/core/znode",
+        "engine", "raft", "protocol", "tls", "clients/rust", "server/core/support",
+        "server/core/state", "server/core/znode",
     ]),
     ("server/tools/backup", &[
-        "server/tools/objects", "protocol", "clients/rust", "server/core/support", "server/core/state", "server/core/etcd-auth", "server/tools/ctl",
-        "server/core/znode",
+        "protocol", "clients/rust", "server/core/support", "server/core/state",
+        "server/core/etcd-auth", "server/core/znode", "server/tools/objects", "server/tools/ctl",
     ]),
     ("server/tools/migrate", &[
-        "protocol", "tls", "clients/rust", "server/api/etcd-api", "server/core/support", "server/core/state",
-        "server/core/etcd-auth", "server/api/etcd-snapshot", "server/tools/ctl", "server/tools/backup", "server/core/znode",
+        "protocol", "tls", "clients/rust", "server/core/support", "server/core/state",
+        "server/core/etcd-auth", "server/core/znode", "server/api/etcd-api",
+        "server/api/etcd-snapshot", "server/tools/ctl", "server/tools/backup",
     ]),
 
     ("server", &[
-        "engine", "raft", "protocol", "tls", "clients/rust", "server/core/support", "server/core/state",
-        "server/core/replica", "server/core/service", "server/node", "server/tools/ctl", "server/tools/backup",
-        "server/tools/migrate", "server/core/znode",
+        "engine", "raft", "protocol", "tls", "clients/rust", "server/core/support",
+        "server/core/state", "server/core/replica", "server/core/service", "server/core/znode",
+        "server/node", "server/tools/ctl", "server/tools/backup", "server/tools/migrate",
     ]),
 
     ("tests/checker", &["protocol"]),
@@ -69,8 +89,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tests/kit", &[]),
     // The load generator knows only the client protocols, and starts the server as a program.
     ("bench", &[
-        "protocol", "tls", "clients/rust", "server/api/etcd-api", "server/core/znode", "tests/checker", "tests/kit",
-        "bench/report", "server/api/http2",
+        "protocol", "tls", "clients/rust", "server/core/znode", "server/api/etcd-api",
+        "server/api/http2", "tests/checker", "tests/kit", "bench/report",
     ]),
 ];
 
@@ -90,6 +110,42 @@ fn violations(package: &Package) -> Vec<String> {
         .filter(|dependency| !allowed.iter().any(|allowed| Path::new(allowed) == *dependency))
         .map(|dependency| format!("{dir} must not depend on {}", dependency.display()))
         .collect()
+}
+
+/// Whether the layers let the package in `dir` depend on the one in `dependency`.
+fn follows_layers(dir: &Path, dependency: &Path) -> bool {
+    let Some((own, lower)) = LAYERS.iter().find(|(folder, _)| dir.starts_with(folder)) else {
+        return true;
+    };
+    LIBRARIES.iter().chain(*lower).chain([own]).any(|folder| dependency.starts_with(folder))
+}
+
+#[test]
+fn dependencies_follow_the_folders() {
+    for Package { dir, dependencies, .. } in packages() {
+        for dependency in dependencies {
+            let (from, to) = (dir.display(), dependency.display());
+            assert!(follows_layers(&dir, &dependency), "{from} is not above {to}");
+        }
+    }
+    for (dir, dependency) in [
+        ("server/core/service", "server/api/kafka"),
+        ("server/api/kafka", "server/node"),
+        ("server/node", "server/tools/ctl"),
+        ("server/node", "clients/rust"),
+        ("clients/rust", "server/core/state"),
+    ] {
+        assert!(!follows_layers(Path::new(dir), Path::new(dependency)), "{dir}: {dependency}");
+    }
+}
+
+#[test]
+fn every_server_crate_is_in_the_folder_of_a_layer() {
+    for Package { dir, .. } in packages().iter().filter(|it| it.dir.starts_with("server")) {
+        let is_layer = |folder: &Path| LAYERS.iter().any(|(layer, _)| Path::new(layer) == folder);
+        let is_grouped = dir.parent().is_some_and(|it| it != Path::new("server") && is_layer(it));
+        assert!(is_layer(dir) || is_grouped, "{} is in no layer", dir.display());
+    }
 }
 
 #[test]
