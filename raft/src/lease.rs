@@ -4,8 +4,6 @@
 //! Its low 48 bits are the leader's clock, and its high 16 bits the lease duration in milliseconds.
 //! A follower whose configured election timeout is too short for that duration echoes 0 instead, so
 //! lease reads stay safe when members have different timeouts.
-//!
-//! Older releases send a duration of 0 and echo any stamp unchanged.
 
 use crate::{Config, Micros};
 
@@ -44,11 +42,10 @@ mod tests {
     use crate::NodeId;
 
     #[test]
-    fn stamp_has_its_golden_value_and_the_stamp_of_an_older_leader_is_echoed() {
+    fn stamp_has_its_golden_value() {
         let mut config = Config::new(NodeId(1));
         assert_eq!(request(&config, Micros(7)), Micros(0));
         config.lease = Some(config.lease_max());
         assert_eq!(request(&config, Micros(7)), Micros(0x00D8_0000_0000_0007));
-        assert_eq!(grant(&config, Micros(7)), Micros(7));
     }
 }

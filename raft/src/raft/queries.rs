@@ -152,15 +152,6 @@ impl Raft {
             && self.core.is_overdue(peer)
     }
 
-    /// Extends `timeout`, which suits a healthy cluster, by the delays that this node observes: the
-    /// rise of the election timeout, and three durable writes up to a limit of 40 configured
-    /// election timeouts.
-    pub fn adapt(&self, timeout: Micros) -> Micros {
-        let core = &self.core;
-        let rise = core.election_timeout() - u64::from(core.config.election_ticks);
-        Micros(timeout.0 + core.duration(rise + core.allowance(core.disk_latency())).0)
-    }
-
     // Queries about the members and about recovery from data loss.
 
     /// The status of every other member, sorted by ID.

@@ -55,12 +55,7 @@ impl Clients {
 
     /// Registers a connection under a new ID.
     pub fn register(self: &Arc<Self>) -> ClientRegistration {
-        self.register_as(ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1))
-    }
-
-    /// Registers a connection under an unused ID. IDs that are allocated later are higher.
-    pub(crate) fn register_as(self: &Arc<Self>, client: ClientId) -> ClientRegistration {
-        self.last_id.fetch_max(client.0, Ordering::Relaxed);
+        let client = ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1);
         let queue = Arc::new(ClientQueue::new(client));
         self.queues.write().insert(client, Arc::clone(&queue));
         ClientRegistration { clients: Arc::clone(self), client, queue }

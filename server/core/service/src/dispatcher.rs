@@ -206,11 +206,6 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.set_client_name(name);
     }
 
-    /// Replaces the connection's ID and queue. Requires: no operation has been submitted.
-    pub(crate) fn set_registration(&mut self, registration: ClientRegistration) {
-        self.registration = registration;
-    }
-
     /// Replaces the authenticated client. Requires: no operation is in flight.
     pub fn set_caller(&mut self, caller: Caller) {
         let source = self.source();

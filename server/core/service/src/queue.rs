@@ -122,10 +122,6 @@ impl ClientQueue {
         std::mem::swap(&mut *self.messages.lock(), into);
     }
 
-    pub(crate) fn take_answers(&self) -> Vec<(ReplyTo, Answer)> {
-        std::mem::take(&mut self.messages.lock().answers)
-    }
-
     pub(crate) fn take_wakeups(&self) -> Vec<Wakeup> {
         std::mem::take(&mut self.messages.lock().wakeups)
     }

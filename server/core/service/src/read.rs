@@ -48,16 +48,15 @@ mod walker;
 mod whole_reads;
 mod znodes;
 
-pub use count::Count;
+pub(crate) use count::Count;
 pub(crate) use errors::{abort_error, explain, revision_error};
 pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
-pub use fetch::Fetch;
+pub(crate) use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
 pub(crate) use log::{LogQuery, LogWait};
 use page::Page;
-pub(crate) use transaction::ReadOnlyTxn;
-pub use transaction::TxnRecord;
+pub(crate) use transaction::{ReadOnlyTxn, TxnRecord};
 pub(crate) use unlocked::Unlocked;
 pub(crate) use whole_reads::{needs_whole_reads, results_bytes};
 pub(crate) use znodes::{ZnodeReads, ZnodeStep};
@@ -72,7 +71,7 @@ pub(crate) const LOCKED_BYTES: usize = 64 << 10;
 
 /// A read of the state. Revision 0 means the current revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Query {
+pub(crate) enum Query {
     /// Reads one key.
     Get {
         /// The key to read.
@@ -227,7 +226,7 @@ impl Default for Usage {
 
 impl Query {
     /// Creates a query for one key at `revision`.
-    pub fn get(key: Bytes, revision: u64) -> Query {
+    pub(crate) fn get(key: Bytes, revision: u64) -> Query {
         Query::Get { key, revision, hint: Hint::NONE }
     }
 
@@ -305,7 +304,7 @@ impl Query {
 
 /// The data that queries read: the state, the values cached in memory, and the cluster time.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     /// The state, locked by the caller.
     pub state: &'a State,
     /// The reader of the node's log, which supplies cached values.
@@ -509,7 +508,7 @@ fn check_quarantine(state: &State) -> Result<(), Error> {
 
 /// Returns whether the reply to `query` would hold more than `bytes_max` bytes of keys and values.
 /// Always false for counts, transactions, key-value queries, and queries of locks or consumers.
-pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
+pub(crate) fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
     let mut left = Some(bytes_max);
     let mut take = |bytes: usize| {
         left = left.and_then(|left| left.checked_sub(bytes));

@@ -6,26 +6,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use protocol::{
-    HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Operation, Origin, Request, Response, Welcome, frame,
-    kind,
-};
-use replica::Tuning;
-use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};
+use protocol::{HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Response, Welcome, frame, kind};
 
 use super::{Connection, answer_hello};
-use crate::authenticator::{Caller, Proof};
+use crate::authenticator::Caller;
 use crate::clients::Closing;
 use crate::service::Service;
-use crate::simulated::{Cluster, Settings};
+use crate::simulated::Cluster;
 
 /// Input length limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
 /// Simulated duration of one turn (event-loop iteration) of the replica.
 const TURN_US: u64 = 10_000;
-/// Simulated duration of one event-loop iteration of a busy replica, which runs many iterations per
-/// clock tick.
-const BUSY_TURN_US: u64 = 50;
 /// Every request must be answered within this many iterations of the replica's event loop. Requests
 /// that wait for a lock or a key change are exempt.
 const TURNS_MAX: usize = 50;
@@ -263,66 +255,6 @@ impl Server {
         if !client.is_closed && client.stream.is_empty() && connection.dispatcher.has_capacity() {
             client.assert_answered();
         }
-    }
-}
-
-/// A client of a single-node cluster that runs synchronously, for counting the instructions per
-/// request.
-pub struct Requester {
-    server: Server,
-    connection: Connection,
-}
-
-impl Requester {
-    /// Starts a node and connects an anonymous client, skipping the handshake.
-    pub fn start() -> Requester {
-        // The thresholds of tests would add work that a real node of this size does not do.
-        let settings = Settings { tuning: Tuning::default(), ..Settings::default() };
-        let mut server = Server::new(Cluster::with_settings(1, settings));
-        // Skip the watch matching pass in each step. A real node without watches runs that pass
-        // only once a second.
-        server.cluster.pause_hubs(true);
-        let connection = Connection::new(&server.service, Caller::Nobody, BytesMut::new());
-        Requester { server, connection }
-    }
-
-    /// Starts a node and connects as a user who may read and write the keys under `prefix`.
-    pub fn start_as_user(prefix: &str) -> Requester {
-        let mut admin = Requester::start();
-        let (user, role) = ("app", "app");
-        let end = prefix_end(prefix.as_bytes());
-        let verbs = Verbs::of([Verb::Read, Verb::Write]);
-        let (start, end) = (prefix.as_bytes(), end.as_deref());
-        let grant = Grant { verbs, over: ResourceKind::Keys, start, end };
-        let records = [
-            Record::User(user),
-            Record::Member { user, role },
-            Record::Role(role),
-            Record::Grant { role, grant },
-        ];
-        let operations = records.map(|record| Operation::put(record.to_key(), "")).into();
-        let mut requests = BytesMut::new();
-        Request::Transaction { origin: Origin::NONE, operations }.encode_into(1, &mut requests);
-        while !admin.server.service.state().read().access_control().is_enforced() {
-            admin.request(&requests);
-        }
-        let Requester { server, .. } = admin;
-        let names = vec![user.to_owned()];
-        let caller = Caller::User { name: user.to_owned(), proof: Proof::Certificate { names } };
-        let connection = Connection::new(&server.service, caller, BytesMut::new());
-        Requester { server, connection }
-    }
-
-    /// Sends the encoded `requests` as one chunk, waits for all replies and returns them encoded.
-    pub fn request(&mut self, requests: &[u8]) -> BytesMut {
-        self.connection.receive(requests);
-        assert!(self.connection.work(), "the requests are valid frames");
-        while self.connection.requests() > 0 {
-            self.server.cluster.step_by(BUSY_TURN_US);
-            self.connection.take_answers();
-            assert!(self.connection.work(), "the connection stays open");
-        }
-        self.connection.take_output()
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) const CHANGES_PER_KEY: usize = 8;
 
 /// A count in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Count {
+pub(crate) struct Count {
     /// The range that remains to be counted.
     pub range: KeyRange,
     /// The revision to count at.

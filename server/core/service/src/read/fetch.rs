@@ -18,7 +18,7 @@ use crate::api::znodes::ZnodeReply;
 
 /// A read that is waiting for values from disk.
 #[derive(Debug)]
-pub struct Fetch {
+pub(crate) struct Fetch {
     partial: Partial,
     missing: MissingValues,
 }
@@ -43,12 +43,12 @@ impl Fetch {
 
     /// Takes the pending disk reads, together with a pin that prevents reuse of the values' log
     /// files. Panics if called twice.
-    pub fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
+    pub(crate) fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
         self.missing.requests.take().expect("the values of a read are fetched once")
     }
 
     /// Returns the estimated peak memory of the fetch, including the disk blocks around the values.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.missing.bytes
     }
 
@@ -104,7 +104,7 @@ impl Fetch {
 
     /// Inserts the fetched values into a reply of the native protocol and returns it, or returns an
     /// error if a read failed.
-    pub fn finish(self, values: Vec<Result<Bytes, ReadError>>) -> Response {
+    pub(crate) fn finish(self, values: Vec<Result<Bytes, ReadError>>) -> Response {
         match self.complete(values) {
             Ok(Step::Done(OpResult::Response(reply))) => reply,
             Ok(step) => unreachable!("a native read ends with its fetch, not with {step:?}"),
@@ -113,7 +113,7 @@ impl Fetch {
     }
 
     /// Returns an error instead of a reply of the native protocol.
-    pub fn fail(self, error: Error) -> Response {
+    pub(crate) fn fail(self, error: Error) -> Response {
         Response::Error(self.explain(error))
     }
 }

@@ -31,7 +31,7 @@ mod top;
 
 /// A key-value operation whose result is being built.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KvQuery {
+pub(crate) struct KvQuery {
     op: KvOp,
     walker: Walker<KvResult>,
     progress: Progress,

@@ -31,7 +31,7 @@ pub(crate) struct LogWait {
 
 /// A query that describes logs without reading their messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum LogQuery {
+pub(crate) enum LogQuery {
     /// One page of the logs whose names are in a range.
     List(KeyRange),
     /// One page of a log's named producers.
