@@ -152,11 +152,6 @@ impl Capacity {
             Err(error) if error.code() == ErrorCode::ResourceExhausted => {
                 return self.step_after_refusal(&error, ctx);
             }
-            // The members of a new cluster need a moment to agree on their feature level.
-            Err(error) if error.code() == ErrorCode::UpgradePending && self.cycle == 0 => {
-                self.next_us = ctx.now_us() + RETRY_US;
-                return Ok(self.step);
-            }
             Err(error) => return Err(format!("{:?} fails: {error}", self.step)),
         };
         self.progress_us = ctx.now_us();

@@ -214,7 +214,6 @@ impl Context {
             PeerMessage::EntriesPull { .. } => self.report_missing_data(node, "entries"),
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
-            | PeerMessage::SnapshotPull { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::HistoryPull { .. }
             | PeerMessage::FeedPull { .. }
@@ -251,8 +250,6 @@ impl Context {
             Answer::Outcome(_)
             | Answer::Written { .. }
             | Answer::ReadNow
-            | Answer::ReadOn { .. }
-            | Answer::Waited { .. }
             | Answer::Took(_)
             | Answer::Alive { .. }
             | Answer::LeaseTimer(_)

@@ -119,7 +119,6 @@ impl Counters {
             | PeerMessage::FeedPull { .. }
             | PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
-            | PeerMessage::SnapshotPull { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::HistoryPull { .. }
             | PeerMessage::DiscardRequest

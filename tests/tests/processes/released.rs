@@ -1,18 +1,15 @@
-//! Backward compatibility with earlier releases: data directories, the wire protocol and client
-//! programs.
+//! The stored data of earlier releases, and the refusal of their peers.
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bytes::BytesMut;
-use data_encoding::HEXLOWER;
 use kit::cluster::{Cluster, Layout};
 use kit::{Capability, require};
 use tests::cluster::{Observe, WAIT_TIMEOUT};
 
+use self::contents::stdout;
 use super::{STABLE, nodes, one_node, run};
 
 mod contents;
@@ -40,152 +37,43 @@ fn unpacked(archive: &Path, layout: Layout) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// Runs the example programs of the release at commit 6152b35 against data written by that release.
+/// Release 0.1.0 had no feature levels, so a TTL needs the raise.
 #[test]
-fn programs_of_6152b35_run_on_the_data_of_6152b35() {
+fn two_of_three_nodes_of_6152b35_serve_every_request() {
     run(async {
         let flags = ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
-        let layout = nodes(3).flags(flags).flags(STABLE);
-        let Some(cluster) = unpacked(&golden("6152b35/plain.tar.xz"), layout) else { return };
+        let mut cluster = Cluster::new(nodes(3).flags(flags).flags(STABLE));
+        let Some(()) = unpack(&golden("6152b35/plain.tar.xz"), cluster.dir()) else { return };
+        (1..=2).for_each(|id| cluster.start_node(id));
         cluster.leader().await;
-        let programs = [
-            (env!("CARGO_BIN_EXE_kv-of-6152b35"), "swapped: true"),
-            (env!("CARGO_BIN_EXE_lock-of-6152b35"), "done"),
-        ];
-        for (program, expected) in programs {
-            let output = Command::new(program).args(cluster.endpoints()).output().unwrap();
-            let message = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success() && message.contains(expected), "{program}: {message}");
-        }
+        stdout(&cluster, &["put", "key", "value", "--ttl=1h"]);
+        stdout(&cluster, &["log", "append", "events", "first"]);
+        stdout(&cluster, &["lock", "name", "--", "true"]);
+        cluster.start_node(3);
         cluster.converged().await;
     });
 }
 
-/// Replays requests recorded with the release at commit 6152b35, in protocol version 1. The
-/// responses must match the recorded ones.
+/// An upgrade from a release before 0.1.6 requires stopping all nodes. The refusal tells the old
+/// peer that.
 #[test]
-fn recorded_exchange_with_6152b35_gets_the_same_responses() {
-    run(async {
-        let conversation = std::fs::read_to_string(golden("6152b35/conversation.txt")).unwrap();
-        let cluster = Cluster::start(nodes(1).flags(["--advertise", "golden:1"]));
-        cluster.leader().await;
-        let mut client = Client::connect(&cluster.endpoint(1));
-        let (mut what, mut sent) = ("", Vec::new());
-        for line in conversation.lines() {
-            match line.split_once(' ') {
-                Some(("#", text)) => what = text,
-                Some((">", frame)) => {
-                    sent = bytes(frame);
-                    client.stream.write_all(&sent).unwrap();
-                }
-                Some(("<", reply)) => {
-                    let (request, expected) = reply.split_once(' ').expect("an id and a reply");
-                    let request = request.parse().unwrap();
-                    let mut reply = client.reply(request);
-                    // This read follows an unanswered acquire, and may overtake it.
-                    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
-                    while what == "who holds it"
-                        && !fits(&reply, expected)
-                        && tokio::time::Instant::now() < deadline
-                    {
-                        client.stream.write_all(&sent).unwrap();
-                        reply = client.reply(request);
-                    }
-                    assert!(fits(&reply, expected), "{what}: {reply:02x?}\nis not {expected}");
-                }
-                _ => assert_eq!(line, ""),
-            }
-        }
-        assert!(client.early.is_empty(), "unexpected replies: {:02x?}", client.early);
-    });
-}
-
-/// Upgrading from the release at commit 6152b35 requires stopping all nodes. A peer that still runs
-/// that release is rejected. The rejection uses the old peer's protocol version, so that the peer
-/// can log the reason.
-#[test]
-fn peer_of_6152b35_is_rejected_with_a_reason() {
+fn peer_of_da75c5be_is_rejected_with_a_reason() {
     run(async {
         let cluster = one_node();
         cluster.leader().await;
         let mut peer = TcpStream::connect(cluster.peer_endpoint(1)).unwrap();
         peer.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        // The header of a handshake message in peer protocol version 4.
-        let hello = [0, 0, 0, 0, 0xe4, 0xfb, 0xc7, 0x5d, 1, 4, 0, 0, 0, 0, 0, 0];
-        peer.write_all(&hello).unwrap();
+        // The header of a hello that offers the peer protocol versions 5 and 6.
+        let fields = [1, 5, 5, 6, 0, 0, 0, 0];
+        let header = [&[0; 4], &crc32fast::hash(&fields).to_le_bytes(), &fields[..]].concat();
+        peer.write_all(&header).unwrap();
         let mut refusal = Vec::new();
         peer.read_to_end(&mut refusal).unwrap();
-        assert_eq!(refusal[8..10], [2, 4], "a refusal of version 4");
+        assert_eq!(refusal[8..10], [2, 5], "a refusal of version 5");
         let message = String::from_utf8_lossy(&refusal[18..]);
         assert!(
             message.contains("stop all nodes, then start them all with the same release"),
             "{message}"
         );
     });
-}
-
-struct Client {
-    stream: TcpStream,
-    /// Replies that arrived out of order, by request id.
-    early: BTreeMap<u64, Vec<u8>>,
-}
-
-impl Client {
-    fn connect(endpoint: &str) -> Client {
-        let stream = TcpStream::connect(endpoint).expect("the node listens");
-        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("the timeout is not zero");
-        Client { stream, early: BTreeMap::new() }
-    }
-
-    /// The kind and the body of the reply to a request.
-    fn reply(&mut self, request: u64) -> Vec<u8> {
-        loop {
-            if let Some(reply) = self.early.remove(&request) {
-                return reply;
-            }
-            let (answered, reply) = self.receive();
-            self.early.insert(answered, reply);
-        }
-    }
-
-    fn receive(&mut self) -> (u64, Vec<u8>) {
-        let mut header = [0; 24];
-        self.stream.read_exact(&mut header).expect("the node responds");
-        let [b'H', b'F', b'D', 1, _, _, _, _, length @ .., kind, 0, 0, 0] = &header[..16] else {
-            panic!("a header of version 1: {header:02x?}");
-        };
-        let length = u32::from_le_bytes(length.try_into().expect("four bytes"));
-        let mut frame = header.to_vec();
-        frame.resize(header.len() + length as usize, 0);
-        self.stream.read_exact(&mut frame[24..]).expect("the node sends what it has announced");
-        let checked = protocol::frame::decode(&mut BytesMut::from(&frame[..]), length);
-        assert!(matches!(checked, Ok(Some(_))), "the checksum is wrong: {frame:02x?}");
-        let request = u64::from_le_bytes(header[16..].try_into().expect("eight bytes"));
-        let mut reply = vec![*kind];
-        reply.extend_from_slice(&frame[24..]);
-        (request, reply)
-    }
-}
-
-/// Whether a reply matches a recorded pattern of hex bytes and named variable fields.
-fn fits(reply: &[u8], expected: &str) -> bool {
-    let mut rest = reply;
-    for part in expected.split(' ') {
-        let length = match part.split_once(':') {
-            Some((_, "text")) => match rest.first_chunk() {
-                Some(length) => 4 + u32::from_le_bytes(*length) as usize,
-                None => return false,
-            },
-            Some((_, length)) => length.parse().expect("a length"),
-            None if rest.starts_with(&bytes(part)) => part.len() / 2,
-            None => return false,
-        };
-        let Some(left) = rest.get(length..) else { return false };
-        rest = left;
-    }
-    rest.is_empty()
-}
-
-fn bytes(digits: &str) -> Vec<u8> {
-    HEXLOWER.decode(digits.as_bytes()).expect("hexadecimal digits")
 }

@@ -82,7 +82,6 @@ impl Connection {
 
     /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, identity: Identity, op: Op) -> Result<Reply, Error> {
-        self.service.check_history(&op)?;
         self.multiplexer(&identity, Lane::of(&op)).execute(op).await
     }
 

@@ -568,7 +568,6 @@ impl MembershipGate {
                     founding,
                     admitted,
                     doubt,
-                    is_guarded: true,
                     discarded: None,
                     is_discarding: false,
                 }))

@@ -18,7 +18,7 @@ use std::mem;
 use engine::disk::Disk;
 use parking_lot::RwLock;
 use raft::{Lane, Micros, NodeId};
-use state::{ApplyBudget, CAPACITY_LEVEL, CREDENTIAL_LEVEL, Command, Retention, State};
+use state::{ApplyBudget, Command, Retention, State};
 
 use self::feed_limits::FeedLimits;
 pub(crate) use self::feed_limits::feed_figures;
@@ -156,16 +156,23 @@ impl Compactor {
         self.losses.figures(state)
     }
 
-    /// Runs the periodic work of every node. Returns a command that this leader should propose.
-    pub(crate) fn tick(
-        &mut self,
-        cx: &mut Context<'_, impl Disk, impl Outbox>,
-        timestamp_ms: u64,
-    ) -> Option<Command> {
+    /// Runs the periodic work of every node.
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, timestamp_ms: u64) {
+        if !cx.raft.is_leader_ready() || !cx.is_running() {
+            self.pins.set_not_leading(cx.now);
+        }
         self.report_pins(cx);
         self.shortage.tick(cx, &mut self.losses);
         self.losses.check_readers(cx.state, cx.now);
         self.size_limit.report(cx, &self.limits, timestamp_ms);
+    }
+
+    /// Keeps this node's retention record current. Returns a command that this leader should
+    /// propose.
+    pub(crate) fn announce(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+    ) -> Option<Command> {
         self.announcer.tick(cx, &self.limits)
     }
 
@@ -174,7 +181,7 @@ impl Compactor {
     /// triggers another.
     fn report_pins(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if let Some(revision) = self.pins.take_unreported()
-            && let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL)
+            && let Some((leader, link)) = cx.peers.leader(cx.raft)
         {
             let report = PeerMessage::Relay { id: 0, relay: Forward::Scan { revision } };
             cx.out.send(leader, link, Lane::Urgent, report);
@@ -191,7 +198,6 @@ impl Compactor {
     ) -> Option<Command> {
         let postponed = self.postponed.take();
         if !cx.raft.is_leader_ready() || !cx.is_running() {
-            self.pins.set_not_leading(cx.now);
             return None;
         }
         if postponed.is_some() {
@@ -276,10 +282,8 @@ impl Compactor {
     ) -> Option<u64> {
         let is_short = self.shortage.remains() && !has_successor(cx.raft)
             || refuses_growth(cx.raft, cx.engine);
-        // Below `CAPACITY_LEVEL`, a member may need space for the whole window in its checkpoints.
-        let takes_space = state.feed().window_keeps_values() || state.level() < CAPACITY_LEVEL;
         // Wait until the changes of the previous step are freed, because only that frees space.
-        let step = (is_short && takes_space && state.untrimmed() == 0)
+        let step = (is_short && state.feed().window_keeps_values() && state.untrimmed() == 0)
             .then(|| floor_within(state, retained - retained / WINDOW_STEP_DIVISOR));
         // Checkpoints would have to hold a window that begins before its runs.
         let dropped =

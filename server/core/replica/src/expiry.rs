@@ -14,7 +14,7 @@ use std::iter::{self, RepeatN};
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use raft::{LogIndex, Micros};
-use state::{ApplyBudget, Command, EXPIRY_BATCH_LEVEL, State};
+use state::{ApplyBudget, Command, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
@@ -97,9 +97,7 @@ impl KeyExpiry {
         self.next_round = cx.now.plus(ROUND_INTERVAL_US);
         let index = cx.raft.last_index().next();
         // A full disk accepts few entries and no client writes, so one entry deletes all due keys.
-        if state.level() < EXPIRY_BATCH_LEVEL
-            || cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Full
-        {
+        if cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Full {
             if state.expiry_waits(now_ms, u64::MAX, budget) {
                 return None;
             }
@@ -142,7 +140,7 @@ impl KeyExpiry {
 #[cfg(test)]
 mod tests {
     use protocol::{Lifetime, Operation};
-    use state::{LEASE_LEVEL, encode_operations, encode_raise};
+    use state::{SUPPORTED_LEVEL, encode_operations, encode_raise};
 
     use super::*;
     use crate::testing::{Fixture, entry_of};
@@ -150,9 +148,9 @@ mod tests {
     const BATCH: Command = Command::ExpireBatch { keys_max: 2 };
 
     /// Returns a leader at this feature level with ten keys that expire at 5 ms.
-    fn leader(level: u16) -> Fixture {
+    fn leader() -> Fixture {
         let mut node = Fixture::leader();
-        node.apply(&encode_raise(0, level));
+        node.apply(&encode_raise(0, SUPPORTED_LEVEL));
         let put = |number| Operation::put_for(Lifetime::Millis(5), format!("{number}"), "");
         let operations = encode_operations(&(0..10).map(put).collect::<Vec<_>>());
         node.apply(&entry_of(0, &Command::Transaction { operations }));
@@ -167,7 +165,7 @@ mod tests {
     /// Regression: the leader checked only every 100 ms, so a lone key expired up to 100 ms late.
     #[test]
     fn first_round_starts_when_the_key_expires() {
-        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let (mut node, mut expiry) = (leader(), KeyExpiry::default());
         let applied = node.raft.last_index();
         assert_eq!(due(&mut expiry, &mut node, applied, 2), []);
         node.now.0 += 3_000;
@@ -178,7 +176,7 @@ mod tests {
 
     #[test]
     fn new_key_with_a_shorter_ttl_moves_the_first_round_forward() {
-        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let (mut node, mut expiry) = (leader(), KeyExpiry::default());
         let applied = node.raft.last_index();
         assert_eq!(due(&mut expiry, &mut node, applied, 2), []);
         let operations = encode_operations(&[Operation::put_for(Lifetime::Millis(2), "a", "")]);
@@ -188,7 +186,7 @@ mod tests {
 
     #[test]
     fn next_round_waits_until_the_previous_one_is_applied() {
-        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let (mut node, mut expiry) = (leader(), KeyExpiry::default());
         let applied = node.raft.last_index();
         assert_eq!(due(&mut expiry, &mut node, applied, 4), []);
         node.now.0 += ROUND_INTERVAL_US;
@@ -204,7 +202,7 @@ mod tests {
     /// Regression: rounds without a pause saturated the CPU, so that writes queued for 300 ms.
     #[test]
     fn rounds_of_a_backlog_are_paced() {
-        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let (mut node, mut expiry) = (leader(), KeyExpiry::default());
         let applied = node.raft.last_index().next();
         assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
         node.raft.propose_noop().unwrap();
@@ -216,18 +214,11 @@ mod tests {
 
     #[test]
     fn rejected_round_is_retried_after_the_interval() {
-        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let (mut node, mut expiry) = (leader(), KeyExpiry::default());
         let applied = node.raft.last_index();
         assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
         assert_eq!(due(&mut expiry, &mut node, applied, 5), []);
         node.now.0 += ROUND_INTERVAL_US;
         assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
-    }
-
-    #[test]
-    fn lower_feature_level_expires_all_keys_with_one_command() {
-        let (mut node, mut expiry) = (leader(LEASE_LEVEL), KeyExpiry::default());
-        let applied = node.raft.last_index();
-        assert_eq!(due(&mut expiry, &mut node, applied, 5), [Command::Expire]);
     }
 }

@@ -9,7 +9,6 @@
 //! decides whether to retry. A node that stops cleanly ends its responses with a rejection of
 //! [`ALL_REQUESTS`], so that the requests that it never reads are safe to retry.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -17,10 +16,7 @@ use engine::disk::Disk;
 use protocol::{Certainty, ErrorCode, Response};
 use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
-use state::{
-    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, EntryResults, HISTORY_LEVEL, LEASE_LEVEL,
-    Outcome, RELEASE_0_2_LEVEL, RENEWAL_LEVEL, TreeOutcome, strip_credential,
-};
+use state::{Applied, COMMAND_HEADER_BYTES, EntryResults, Outcome, RELEASE_0_2_LEVEL, TreeOutcome};
 
 use crate::answers::{forward_outcome_unknown, shutting_down};
 use crate::context::{Context, Requester};
@@ -44,8 +40,7 @@ const OUTCOMES_MAX: usize = 65_536;
 /// Maximum number of retained results of znode writes. They have their own limit, so that one
 /// client's large `multi` requests do not displace the outcomes of other commands.
 const RESULTS_MAX: usize = 1 << 18;
-/// The request ID that stands for every unanswered and every later request on a link. No request
-/// has this ID, so older releases ignore the response.
+/// The request ID that stands for every unanswered and every later request on a link.
 const ALL_REQUESTS: u64 = u64::MAX;
 
 /// A peer's response to the forwarded request `id`.
@@ -201,11 +196,9 @@ impl Forwarder {
     /// Tells the peers that this node executes no forwarded request that it has not answered yet.
     /// All responses share one lane, so this one arrives last.
     pub(crate) fn announce_stop(cx: &mut Context<'_, impl Disk, impl Outbox>) {
-        for peer in cx.peers.linked() {
-            if let Some(link) = cx.peers.link_supporting(peer, HISTORY_LEVEL) {
-                let requester = Requester { peer, link, id: ALL_REQUESTS };
-                cx.reject(requester, shutting_down(Certainty::NotDone));
-            }
+        for (peer, link) in Vec::from_iter(cx.peers.links()) {
+            let requester = Requester { peer, link, id: ALL_REQUESTS };
+            cx.reject(requester, shutting_down(Certainty::NotDone));
         }
     }
 
@@ -285,18 +278,15 @@ impl Forwarder {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         proposal: Proposal,
     ) {
-        let knows_senders = || cx.peers.leader_supporting(cx.raft, RELEASE_0_2_LEVEL).is_some();
-        let sender = proposal.sender().filter(|_| knows_senders());
-        let Proposal { reply_to, mut command, room, wait, level, .. } = proposal;
-        // Remove the credential from the command unless the leader supports credentials. A leader
-        // of an older release would reject such a command as malformed.
-        if cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL).is_none()
-            && let Cow::Owned(stripped) = strip_credential(&command)
-        {
-            command = stripped.into();
+        let supported = cx.peers.leader(cx.raft).map(|(leader, _)| cx.peers.supported(leader));
+        let sender = proposal.sender().filter(|_| supported >= Some(RELEASE_0_2_LEVEL));
+        let Proposal { reply_to, command, room, wait, level, .. } = proposal;
+        // A leader of the previous release would reject a newer command as malformed.
+        if supported.is_some_and(|supported| supported < level) {
+            return cx.fail(reply_to, cx.not_leader());
         }
         let wait_ms = wait.map_or(0, |wait| wait.wait_ms.unwrap_or(u64::MAX));
-        self.send(cx, reply_to, level, Forward::Command { room, sender, wait_ms, command });
+        self.send(cx, reply_to, Forward::Command { room, sender, wait_ms, command });
     }
 
     /// Forwards a session keep-alive to the leader.
@@ -312,14 +302,12 @@ impl Forwarder {
             let ttl_ms = session.ttl_ms;
             return cx.out.answer(reply_to, Answer::Alive { ttl_ms });
         }
-        // A leader of an earlier release renews without a limit, which keeps the client's locks safe.
-        let is_limited = || cx.peers.leader_supporting(cx.raft, RENEWAL_LEVEL).is_some();
-        let relay = if is_provisional && is_limited() {
+        let relay = if is_provisional {
             Forward::ProvisionalKeepAlive { session }
         } else {
             Forward::KeepAlive { session }
         };
-        self.send(cx, reply_to, HISTORY_LEVEL, relay);
+        self.send(cx, reply_to, relay);
     }
 
     /// Forwards a request for the timer of a lease to the leader.
@@ -329,7 +317,7 @@ impl Forwarder {
         reply_to: ReplyTo,
         request: LeaseTimerRequest,
     ) {
-        self.send(cx, reply_to, LEASE_LEVEL, Forward::LeaseTimer(request));
+        self.send(cx, reply_to, Forward::LeaseTimer(request));
     }
 
     /// Requests the member list from the leader, which alone tracks replication lag.
@@ -338,7 +326,7 @@ impl Forwarder {
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         reply_to: ReplyTo,
     ) {
-        self.send(cx, reply_to, CREDENTIAL_LEVEL, Forward::Members);
+        self.send(cx, reply_to, Forward::Members);
     }
 
     /// Forwards the promotion or removal of a member to the leader.
@@ -348,7 +336,7 @@ impl Forwarder {
         reply_to: ReplyTo,
         change: Forward,
     ) {
-        self.send(cx, reply_to, state::LEASE_LEVEL, change);
+        self.send(cx, reply_to, change);
     }
 
     /// Handles the leader's response to a forwarded request. Returns the log position of a command
@@ -472,17 +460,16 @@ impl Forwarder {
         }
     }
 
-    /// Forwards a request to the leader. The request fails if the leader is unreachable, if its
-    /// release does not support feature level `level`, or if too many requests are in flight.
+    /// Forwards a request to the leader. The request fails if the leader is unreachable, or if too
+    /// many requests are in flight.
     fn send(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         reply_to: ReplyTo,
-        level: u16,
         relay: Forward,
     ) {
         let bytes = relay.command_bytes();
-        let (leader, link) = match connected_leader(cx, level) {
+        let (leader, link) = match connected_leader(cx) {
             Ok((leader, link)) if self.stopped.get(&leader) == Some(&link) => {
                 return cx.fail(reply_to, has_stopped(leader));
             }
@@ -560,20 +547,15 @@ fn has_stopped(leader: NodeId) -> protocol::Error {
     protocol::Error::not_done(ErrorCode::Unavailable, message)
 }
 
-/// Returns the leader and the link to it. Fails unless the leader is connected and its release
-/// supports feature level `level`.
+/// Returns the leader and the link to it. Fails unless the leader is connected.
 fn connected_leader(
     cx: &Context<'_, impl Disk, impl Outbox>,
-    level: u16,
 ) -> Result<(NodeId, Link), protocol::Error> {
     let leader = cx.raft.leader().ok_or_else(|| cx.not_leader())?;
-    if cx.peers.link(leader).is_none() {
+    cx.peers.leader(cx.raft).ok_or_else(|| {
         let message = format!("the leader, node {leader}, is unreachable from this node");
-        return Err(protocol::Error::not_done(ErrorCode::Unavailable, message));
-    }
-    // A leader of an older release might reject the request as malformed, so check that it supports
-    // the required feature level.
-    cx.peers.leader_supporting(cx.raft, level.max(HISTORY_LEVEL)).ok_or_else(|| cx.not_leader())
+        protocol::Error::not_done(ErrorCode::Unavailable, message)
+    })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use engine::disk::Disk;
 use raft::{Lane, Link, NodeId, Raft};
-use state::{HEALTH_LEVEL, MetadataKind, State};
+use state::{MetadataKind, State};
 use support::cluster_report::ClusterReport;
 use support::condition::Conditions;
 
@@ -35,8 +35,7 @@ impl HealthReporter {
         if self.sent.is_empty() && own == Health::default() {
             return;
         }
-        for peer in cx.peers.linked() {
-            let Some(link) = cx.peers.link_supporting(peer, HEALTH_LEVEL) else { continue };
+        for (peer, link) in cx.peers.links() {
             let sent = self.sent.remove(&peer).map_or_default(|(_, health)| health);
             if sent != own {
                 cx.out.send(peer, link, Lane::Urgent, PeerMessage::Health(own.clone()));
@@ -65,7 +64,7 @@ pub(crate) fn cluster_report(
         ..ClusterReport::default()
     };
     let others = raft.peers().filter_map(|peer| {
-        peers.link_supporting(peer.id, HEALTH_LEVEL)?;
+        peers.link(peer.id)?;
         Some((peer.id, peers.health(peer.id).map_or_default(|(it, _)| it.clone())))
     });
     for (NodeId(id), health) in others.chain([(raft.id(), own_health(raft, peers, conditions))]) {
@@ -105,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn health_is_sent_after_a_change_and_on_a_new_link_to_peers_that_can_decode_it() {
+    fn health_is_sent_after_a_change_and_on_a_new_link() {
         let (node, reporter) = (&mut Fixture::follower(), &mut HealthReporter::default());
         assert_eq!(sent(node, reporter, 0), []);
         node.peers.lost(NodeId(3), LINK);
@@ -113,12 +112,10 @@ mod tests {
         assert_eq!(sent(node, reporter, 2), [(2, cut.clone())]);
         assert_eq!(sent(node, reporter, 2), []);
         node.peers.up(member(2), None, Link(7), String::new());
-        node.peers.set_level(NodeId(2), Link(7), HEALTH_LEVEL);
         assert_eq!(sent(node, reporter, 2), [(2, cut)]);
         node.peers.up(member(3), None, Link(8), String::new());
-        node.peers.set_level(NodeId(3), Link(8), HEALTH_LEVEL - 1);
-        assert_eq!(sent(node, reporter, 2).len(), 1);
-        assert_eq!(sent(node, reporter, 0), [(2, Health::default())]);
+        assert_eq!(sent(node, reporter, 2).len(), 2);
+        assert_eq!(sent(node, reporter, 0), [(2, Health::default()), (3, Health::default())]);
     }
 
     #[test]

@@ -3,13 +3,11 @@
 use bytes::Bytes;
 use engine::{Pin, ReadError, ValueRequest};
 use protocol::{
-    ChangePosition, IfNotLeader, KeyRange, LeaderHint, MemberChange, NodeStatus, Response, Watch,
-};
+    IfNotLeader, LeaderHint, MemberChange, NodeStatus, Response, };
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use state::Outcome;
 use state::{ChangeSlice, Compaction, Results};
 use support::availability::Availability;
-use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
 use crate::membership::{ClusterView, JoinRequest, KnownNodes, MemberTable};
@@ -93,10 +91,6 @@ pub enum Input {
     FinishPurge,
     /// A background [`Job`](crate::Job) has finished, and the next turn collects its result.
     JobFinished,
-    /// Kept for source compatibility: the service layer now runs watches. The replica answers at
-    /// once with [`Answer::ReadOn`].
-    #[doc(hidden)]
-    Watch { reply_to: ReplyTo, watch: Box<Watch>, after: ChangePosition },
     /// Waits briefly for history that the node is still fetching, or writing to a run.
     AwaitHistory {
         /// The destination of the reply, which is [`Answer::ReadNow`] or an error.
@@ -159,9 +153,6 @@ pub enum Input {
     Figures(ReplyTo),
     /// Requests the full report for metrics and health checks.
     Report(ReportTo),
-    /// Kept for source compatibility: the replica holds no watches, and answers with an empty list.
-    #[doc(hidden)]
-    Watches(oneshot::Sender<Vec<(KeyRange, usize)>>),
     /// A request to list the members, change them, or transfer leadership. Only the leader serves
     /// it.
     Members {
@@ -305,12 +296,6 @@ pub enum Answer {
     },
     /// The connection may now serve this linearizable read from the local state.
     ReadNow,
-    /// Kept for source compatibility; answers [`Input::Watch`].
-    #[doc(hidden)]
-    ReadOn { after: ChangePosition },
-    /// Kept for source compatibility; never sent.
-    #[doc(hidden)]
-    Waited { after: ChangePosition },
     /// The session was renewed.
     Alive {
         /// The session's TTL in milliseconds, counted from when the request was sent.
@@ -373,11 +358,6 @@ pub trait Outbox {
     fn close(&mut self, peer: NodeId, link: Link);
     /// Queues a reply. The reply is dropped if the client has disconnected.
     fn answer(&mut self, to: ReplyTo, answer: Answer);
-    /// Kept for source compatibility; never called.
-    #[doc(hidden)]
-    fn is_there(&self, _client: ClientId) -> bool {
-        true
-    }
     /// The threshold for slow requests, in microseconds. The replica sends [`Answer::Took`] before
     /// the reply to a slow request.
     fn slow_us(&self) -> u64 {

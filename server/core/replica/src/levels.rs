@@ -1,20 +1,25 @@
 //! Feature levels: cluster-wide format versions. They ensure that every member can apply every
 //! entry in the log.
 //!
-//! Each node announces the highest level that its release supports. A node that announces nothing
-//! supports only the first level. The cluster's current level is stored in the state machine. When
-//! all members support a higher level, the leader raises the cluster's level with a log entry.
-//! Until then, any node can be rolled back to the previous release. Afterwards, a node that
+//! Each node announces the highest level that its release supports, which must be at least
+//! [`LEVEL_MIN`]. The cluster's current level is stored in the state machine, and only a log entry
+//! raises it, because the level changes what later entries do.
+//!
+//! | the state's level | the leader raises it | and meanwhile proposes |
+//! | --- | --- | --- |
+//! | below `LEVEL_MIN` | at once, since its quorum supports that level | no commands |
+//! | any other | when all members support a higher one | the commands of that level |
+//!
+//! Until a raise, any node can be rolled back to the previous release. Afterwards, a node that
 //! supports only lower levels exits.
 
-use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
 use engine::disk::Disk;
 use parking_lot::RwLock;
 use protocol::ErrorCode;
 use raft::{Lane, Link, Micros, NodeId};
-use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, State, encode_raise, strip_credential};
+use state::{FIRST_LEVEL, LEVEL_MIN, State, encode_raise};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -60,6 +65,13 @@ impl FeatureLevels {
         self.reached.max(self.reported)
     }
 
+    /// Whether the state has reached [`LEVEL_MIN`]. Before that, a command could be too early for
+    /// the log, which would stop every replica.
+    #[inline]
+    pub(crate) fn allows_commands(&self, state: &RwLock<State>) -> bool {
+        self.has_reached(state, LEVEL_MIN)
+    }
+
     /// Records the cluster feature level that a peer reports from its state machine.
     ///
     /// The peer may have just been upgraded. So if this node is the leader, its next `check` tests
@@ -78,9 +90,7 @@ impl FeatureLevels {
         link: Link,
     ) {
         let (state, supported) = (cx.state.read().level(), self.supported);
-        if supported > FIRST_LEVEL {
-            cx.out.send(peer, link, Lane::Urgent, PeerMessage::Levels { state, supported });
-        }
+        cx.out.send(peer, link, Lane::Urgent, PeerMessage::Levels { state, supported });
     }
 
     /// Fails if this release is too old for the cluster's feature level. On the leader, also
@@ -131,11 +141,12 @@ impl FeatureLevels {
         level: u16,
         is_replaying: bool,
     ) -> Option<protocol::Error> {
-        (self.reached < level && cx.state.read().level() < level)
+        let level = level.max(LEVEL_MIN);
+        (!self.has_reached(cx.state, level))
             .then(|| missing_level(level, self.reachable(cx, is_replaying)))
     }
 
-    /// Lets client connections apply the rule of [`FeatureLevels::rejection`] to reads and watches.
+    /// Tells the client connections which level the cluster may reach without an upgrade.
     pub(crate) fn publish(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -149,14 +160,9 @@ impl FeatureLevels {
         }
     }
 
-    /// Removes the credential from a command if the cluster's feature level does not allow
-    /// credentials in the log.
-    pub(crate) fn downgrade<'a>(&self, state: &RwLock<State>, command: &'a [u8]) -> Cow<'a, [u8]> {
-        if self.reached >= CREDENTIAL_LEVEL || state.read().level() >= CREDENTIAL_LEVEL {
-            Cow::Borrowed(command)
-        } else {
-            strip_credential(command)
-        }
+    #[inline]
+    fn has_reached(&self, state: &RwLock<State>, level: u16) -> bool {
+        self.reached >= level || state.read().level() >= level
     }
 
     /// The highest feature level that the cluster may reach without an upgrade.
@@ -171,25 +177,10 @@ impl FeatureLevels {
     }
 
     /// The highest feature level that every member supports. A disconnected member counts as
-    /// supporting only the first level.
+    /// supporting only [`LEVEL_MIN`].
     fn common_level(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> u16 {
-        let supported = |id: NodeId| {
-            if id == cx.raft.id() {
-                self.supported
-            } else {
-                cx.peers.level(id).unwrap_or(FIRST_LEVEL)
-            }
-        };
-        let members = cx.raft.membership().members().into_iter().map(supported);
-        members.min().unwrap_or(FIRST_LEVEL)
-    }
-}
-
-impl Signals {
-    /// Returns the error for a request that needs feature level `level`, which this node's state
-    /// has not reached.
-    pub fn missing_level(&self, level: u16) -> protocol::Error {
-        missing_level(level, self.reachable_level.load(Ordering::Relaxed))
+        let others = cx.raft.membership().members().into_iter().filter(|id| *id != cx.raft.id());
+        others.map(|id| cx.peers.supported(id)).fold(self.supported, u16::min)
     }
 }
 
@@ -224,26 +215,12 @@ mod tests {
         assert!(matches!(levels.check(&mut node.cx(), 0), Err(ReplicaError::Level { .. })));
     }
 
-    /// Regression: until the next check, the leader removed credentials that the state required.
-    #[test]
-    fn credential_is_kept_as_soon_as_the_raise_is_applied() {
-        let (levels, state) = (FeatureLevels::new(CREDENTIAL_LEVEL), RwLock::new(State::new()));
-        let mut command = bytes::BytesMut::new();
-        state::encode_command(state::Origin::NONE, &state::Command::Expire, &mut command);
-        state::set_principal(7, state::Credential::CERTIFICATE, &mut command);
-        assert_ne!(*levels.downgrade(&state, &command), *command);
-        let (raise, place) = (encode_raise(0, CREDENTIAL_LEVEL), engine::Location::new(0, 0));
-        let loaded = state::LoadedValues::new();
-        state.write().apply(1, &raise, place, &loaded, &mut Vec::new()).unwrap();
-        assert_eq!(*levels.downgrade(&state, &command), *command);
-    }
-
     #[test]
     fn disconnected_member_holds_back_the_common_level() {
         let (mut node, levels) = (Fixture::follower(), FeatureLevels::new(state::SUPPORTED_LEVEL));
         assert_eq!(levels.common_level(&node.cx()), state::SUPPORTED_LEVEL);
         node.peers.lost(NodeId(3), LINK);
-        assert_eq!(levels.common_level(&node.cx()), FIRST_LEVEL);
+        assert_eq!(levels.common_level(&node.cx()), LEVEL_MIN);
     }
 
     /// Regression: a new cluster returned `UpgradePending` until it had applied its first raise, so
@@ -256,8 +233,10 @@ mod tests {
         };
         assert_eq!(code(&mut node, state::SUPPORTED_LEVEL, false), Some(ErrorCode::Unavailable));
         node.peers.lost(NodeId(3), LINK);
-        assert_eq!(code(&mut node, FIRST_LEVEL, false), None);
+        assert_eq!(code(&mut node, FIRST_LEVEL, false), Some(ErrorCode::Unavailable));
         assert_eq!(code(&mut node, state::SUPPORTED_LEVEL, true), Some(ErrorCode::Unavailable));
         assert_eq!(code(&mut node, state::SUPPORTED_LEVEL, false), Some(ErrorCode::UpgradePending));
+        node.apply(&encode_raise(0, LEVEL_MIN));
+        assert_eq!(code(&mut node, FIRST_LEVEL, false), None);
     }
 }

@@ -116,10 +116,6 @@ pub struct LocalMembership {
     pub admitted: LogIndex,
     /// Set while this node is recovering: it may have lost votes or acknowledged entries.
     pub doubt: Option<RecoveryId>,
-    /// Whether the startup check for ports without TLS applies to this data directory. It is
-    /// `false` if the directory predates TLS support, or if the node joined a cluster without TLS.
-    /// It becomes `true` once the node requires TLS.
-    pub is_guarded: bool,
     /// What this node remembers of a log that it has discarded, until its new log has caught up.
     /// Releases before 0.2.0 refuse a record that has it.
     pub discarded: Option<Discarded>,
@@ -133,6 +129,7 @@ impl LocalMembership {
     /// that field held the number of initial members. Versions are larger than any member count, so
     /// the two formats cannot be confused.
     const VERSION: u32 = 3 << 16;
+    /// A version with the same layout, which releases up to 0.1.6 stored for nodes without TLS.
     const UNGUARDED_VERSION: u32 = 2 << 16;
     /// The flag in the version field that announces the field `discarded`.
     const HAS_DISCARDED: u32 = 1;
@@ -143,7 +140,6 @@ impl LocalMembership {
             founding,
             admitted: LogIndex(0),
             doubt: None,
-            is_guarded: true,
             discarded: None,
             is_discarding: false,
         }
@@ -153,9 +149,8 @@ impl LocalMembership {
     /// recovering), the initial membership, any discarded log (term, vote, and the last entry's
     /// term and index; u64 each), and the byte 1 while the node is discarding its data.
     pub fn encode(&self) -> Vec<u8> {
-        let version = if self.is_guarded { Self::VERSION } else { Self::UNGUARDED_VERSION };
         let flags = if self.discarded.is_some() { Self::HAS_DISCARDED } else { 0 };
-        let mut out = (version | flags).to_le_bytes().to_vec();
+        let mut out = (Self::VERSION | flags).to_le_bytes().to_vec();
         out.extend_from_slice(&self.admitted.0.to_le_bytes());
         out.extend_from_slice(&self.doubt.map_or(0, |doubt| doubt.0).to_le_bytes());
         self.founding.encode_into(&mut out);
@@ -173,15 +168,10 @@ impl LocalMembership {
         const WHAT: &str = "cluster metadata";
         let mut reader = Reader::new(bytes);
         let version = reader.u32(WHAT)?;
-        let is_guarded = match version & !Self::HAS_DISCARDED {
-            Self::VERSION => true,
-            Self::UNGUARDED_VERSION => false,
-            _ => {
-                return Err(Malformed {
-                    what: "cluster metadata: it was written by a different version of holdfast",
-                });
-            }
-        };
+        if !matches!(version & !Self::HAS_DISCARDED, Self::VERSION | Self::UNGUARDED_VERSION) {
+            let what = "cluster metadata: it was written by a different version of holdfast";
+            return Err(Malformed { what });
+        }
         let admitted = LogIndex(reader.u64(WHAT)?);
         let doubt = Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(RecoveryId);
         let founding = InitialMembership::decode(&mut reader)?;
@@ -197,7 +187,7 @@ impl LocalMembership {
             return Err(Malformed { what: WHAT });
         }
         reader.finish(WHAT)?;
-        Ok(LocalMembership { founding, admitted, doubt, is_guarded, discarded, is_discarding })
+        Ok(LocalMembership { founding, admitted, doubt, discarded, is_discarding })
     }
 }
 
@@ -421,7 +411,7 @@ mod tests {
         assert_eq!(record.encode(), expected);
         // Releases without TLS wrote version 2 of the record.
         expected[2] = 2;
-        assert_eq!(LocalMembership { is_guarded: false, ..record }.encode(), expected);
+        assert_eq!(LocalMembership::decode(&expected), Ok(record));
     }
 
     /// Golden bytes for the format in `docs/internals/state-format.md`.

@@ -21,6 +21,7 @@ mod tests;
 pub(crate) use self::codec::decode_snapshot_meta;
 pub use self::codec::encode_snapshot_meta;
 pub use self::forward::{Forward, ForwardReply, LeaseTimer, LeaseTimerRequest, Sender, SpaceNeed};
+pub(crate) use self::framing::INCOMPATIBLE_HINT;
 pub(crate) use self::framing::decode_with_probes;
 #[cfg(feature = "simulated")]
 pub(crate) use self::framing::encode_frame;
@@ -44,14 +45,7 @@ pub enum PeerMessage {
     },
     /// A Raft message.
     Raft(Message),
-    /// Requests the next chunk of an offered snapshot from a sender of protocol version 5.
-    SnapshotPull {
-        /// The ID of the snapshot transfer.
-        send: SendId,
-        /// Byte offset of the requested chunk.
-        offset: u64,
-    },
-    /// Starts a stream of snapshot chunks, or acknowledges its chunks. Since version 6.
+    /// Starts a stream of snapshot chunks, or acknowledges its chunks.
     SnapshotAck {
         /// The ID of the snapshot transfer.
         send: SendId,
@@ -60,7 +54,7 @@ pub enum PeerMessage {
         /// The receiver's revision. The sender may omit the current values written up to it.
         reuse_upto: u64,
     },
-    /// Starts a stream of history pages, or acknowledges its pages. Since version 6.
+    /// Starts a stream of history pages, or acknowledges its pages.
     HistoryPull {
         /// The ID of the stream, chosen by the requester.
         id: u64,
@@ -69,17 +63,16 @@ pub enum PeerMessage {
         /// The bytes of the stream that the requester has processed.
         received: u64,
     },
-    /// A page of history. Since version 6.
+    /// A page of history.
     HistoryPage {
         /// The ID of the stream.
         id: u64,
-        /// Whether the sender has the whole retained history. From release 0.1.5 on, that history
-        /// is also durable.
+        /// Whether the sender has the whole retained history on its disk.
         is_complete: bool,
         /// The changes; empty at the end of the stream.
         bytes: Bytes,
     },
-    /// Requests the first changes of a gap in the feed. Since version 7.
+    /// Requests the first changes of a gap in the feed.
     FeedPull {
         /// The ID of the request.
         id: u64,
@@ -88,7 +81,7 @@ pub enum PeerMessage {
         /// The end of the gap.
         until: ChangePosition,
     },
-    /// The reply to a `FeedPull`. Since version 7.
+    /// The reply to a `FeedPull`.
     FeedRun {
         /// The ID of the request.
         id: u64,
@@ -97,14 +90,14 @@ pub enum PeerMessage {
         /// A run that embeds its values; empty if the sender cannot supply one now.
         bytes: Bytes,
     },
-    /// Asks the leader whether the sender may discard its data for a snapshot. Since version 6.
+    /// Asks the leader whether the sender may discard its data for a snapshot.
     DiscardRequest,
-    /// Grants a `DiscardRequest`; a refusal is not sent. Since version 6.
+    /// Grants a `DiscardRequest`; a refusal is not sent.
     DiscardPermit {
         /// About how much space the snapshot needs.
         snapshot_bytes: u64,
     },
-    /// A chunk of a snapshot, in response to `SnapshotPull` or `SnapshotAck`.
+    /// A chunk of a snapshot, in response to `SnapshotAck`.
     SnapshotChunk {
         /// The ID of the snapshot transfer.
         send: SendId,
@@ -180,13 +173,12 @@ pub enum PeerMessage {
         hash: u128,
     },
     /// Tells the leader whether the sender could serve clients as the leader. A follower with a
-    /// priority repeats this message, and sends it only to nodes that support `PRIORITY_LEVEL`.
+    /// priority repeats this message.
     Readiness {
         /// Whether the sender is serving, has memory for new data, and is not about to stop.
         can_lead: bool,
     },
-    /// Reports the sender's conditions and broken links when they change. Sent only to nodes that
-    /// support `HEALTH_LEVEL`.
+    /// Reports the sender's conditions and broken links when they change.
     Health(Health),
     /// Reports the sender's clocks, on a new link and every second. Since version 8.
     Clock(ClockReport),
@@ -194,8 +186,7 @@ pub enum PeerMessage {
     LinkProbe(LinkProbe),
     /// Reports the sender's memory, on a new link and when it changes. Since version 8.
     Memory(MemoryReport),
-    /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
-    /// sent only to nodes that support feature level `HISTORY_LEVEL`.
+    /// Forwards a client request to the leader.
     Relay {
         /// The request ID, chosen by the sender.
         id: u64,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use protocol::{LeaderHint, PeerState, PeerStatus};
 use raft::{Link, LogIndex, Membership, Micros, NodeId, Raft, RoleKind, Round, Term};
+use state::LEVEL_MIN;
 
 use crate::membership::{ClusterView, Member, MemberTable};
 use crate::peer_message::Health;
@@ -126,8 +127,18 @@ impl Peers {
 
     /// The peers that are currently connected.
     pub(crate) fn linked(&self) -> VecDeque<NodeId> {
-        let linked = self.seen.iter().filter(|(_, peer)| peer.link.is_some());
-        linked.map(|(id, _)| *id).collect()
+        self.links().map(|(id, _)| id).collect()
+    }
+
+    /// The peers that are currently connected, with their links.
+    pub(crate) fn links(&self) -> impl Iterator<Item = (NodeId, Link)> {
+        self.seen.iter().filter_map(|(id, peer)| Some((*id, peer.link?)))
+    }
+
+    /// The leader and the link to it, if the leader is a connected peer.
+    pub(crate) fn leader(&self, raft: &Raft) -> Option<(NodeId, Link)> {
+        let leader = raft.leader()?;
+        Some((leader, self.link(leader)?))
     }
 
     /// The current link to a peer, if it is connected.
@@ -155,9 +166,10 @@ impl Peers {
         &self.own_address
     }
 
-    /// Records the highest feature level that a peer supports, as announced over `link`.
-    pub(crate) fn set_level(&mut self, peer: NodeId, link: Link, supported: u16) {
-        self.levels.insert(peer, (link, supported));
+    /// Records the highest feature level that a peer supports, as announced over `link`. Returns
+    /// whether it differs from the peer's previous announcement.
+    pub(crate) fn set_level(&mut self, peer: NodeId, link: Link, supported: u16) -> bool {
+        self.levels.insert(peer, (link, supported)).is_none_or(|(_, before)| before != supported)
     }
 
     /// The highest feature level that a peer announced over its current link.
@@ -166,16 +178,14 @@ impl Peers {
         (self.link(peer) == Some(link)).then_some(supported)
     }
 
-    /// Returns the current link to a peer, if the peer has announced support for feature level
-    /// `level` on that link.
-    pub(crate) fn link_supporting(&self, peer: NodeId, level: u16) -> Option<Link> {
-        self.link(peer).filter(|_| self.level(peer) >= Some(level))
+    /// The highest feature level that a peer is known to support.
+    pub(crate) fn supported(&self, peer: NodeId) -> u16 {
+        self.level(peer).unwrap_or(LEVEL_MIN)
     }
 
-    /// The leader and the link to it, if the leader is a peer that supports this feature level.
-    pub(crate) fn leader_supporting(&self, raft: &Raft, level: u16) -> Option<(NodeId, Link)> {
-        let leader = raft.leader()?;
-        Some((leader, self.link_supporting(leader, level)?))
+    /// Returns the current link to a peer, if the peer supports feature level `level`.
+    pub(crate) fn link_supporting(&self, peer: NodeId, level: u16) -> Option<Link> {
+        self.link(peer).filter(|_| self.supported(peer) >= level)
     }
 
     /// Records a health report that arrived over `link`.
@@ -330,11 +340,12 @@ mod tests {
     fn feature_level_is_valid_only_for_the_link_that_announced_it() {
         let mut peers = Peers::default();
         peers.up(member(2, 20), None, Link(5), String::new());
-        assert_eq!(peers.link_supporting(NodeId(2), 0), None);
-        peers.set_level(NodeId(2), Link(5), 2);
-        assert_eq!(peers.link_supporting(NodeId(2), 2), Some(Link(5)));
-        assert_eq!(peers.link_supporting(NodeId(2), 3), None);
+        assert_eq!(peers.supported(NodeId(2)), LEVEL_MIN);
+        assert!(peers.set_level(NodeId(2), Link(5), 20));
+        assert_eq!(peers.link_supporting(NodeId(2), 20), Some(Link(5)));
+        assert_eq!(peers.link_supporting(NodeId(2), 21), None);
         peers.up(member(2, 20), None, Link(6), String::new());
-        assert_eq!(peers.link_supporting(NodeId(2), 2), None);
+        assert_eq!(peers.link_supporting(NodeId(2), 20), None);
+        assert!(!peers.set_level(NodeId(2), Link(6), 20));
     }
 }

@@ -297,8 +297,8 @@ mod tests {
 
     #[test]
     fn append_waits_for_the_inherited_log_and_for_the_clock_of_recoveries() {
-        let record = protocol::Operation::put_sequential(protocol::Lifetime::Endless, "log/", "");
-        let (operations, mut append) = (state::encode_appends(&[record]), BytesMut::new());
+        let record = protocol::Operation::put_numbered(protocol::Lifetime::Endless, "log/", "");
+        let (operations, mut append) = (state::encode_operations(&[record]), BytesMut::new());
         encode_command(Origin::NONE, &Command::Transaction { operations }, &mut append);
         let (mut proposer, clock) = (Proposer::new(1 << 20), TurnClock::new(Micros(1), 0));
         let mut codes = |last_position, is_new_leader| {

@@ -122,10 +122,6 @@ impl Scheduler {
         self.cost_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     }
 
-    pub(crate) fn queue_bytes_max(&self) -> usize {
-        self.cost_max
-    }
-
     /// Returns whether a command of `bytes` may go ahead at once, and charges it if so. If not, it
     /// must be queued. `weigh` returns its weight.
     #[inline]

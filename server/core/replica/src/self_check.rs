@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use engine::disk::Disk;
 use raft::{Lane, LogIndex, Membership, Micros, NodeId};
 use state::mutant::{self, Mutant};
-use state::{CheckStatus, HISTORY_LEVEL, State};
+use state::{CheckStatus, State};
 
 use crate::context::Context;
 use crate::error::{Finding, ReplicaError, StateReloads};
@@ -270,11 +270,8 @@ impl SelfCheck {
     fn compare_hashes(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> Option<Finding> {
         let (me, now, membership) = (cx.raft.id(), cx.now, cx.raft.membership());
         let verdicts = self.rounds.iter().rev().map(|(index, round)| {
-            let is_expected = |id: &NodeId| {
-                membership.is_voter(*id)
-                    && !round.hashes.contains_key(id)
-                    && cx.peers.link_supporting(*id, HISTORY_LEVEL).is_some()
-            };
+            let is_expected =
+                |id: &NodeId| membership.is_voter(*id) && !round.hashes.contains_key(id);
             let age_us = now.since(round.since);
             let waits = age_us < SILENCE_US_MAX
                 || age_us < cx.timing.limit_us(HASH_REPORT)
@@ -295,12 +292,10 @@ impl SelfCheck {
     }
 }
 
-/// Sends a state hash to every connected peer that understands the message.
+/// Sends a state hash to every connected peer.
 fn broadcast_hash(cx: &mut Context<'_, impl Disk, impl Outbox>, index: LogIndex, hash: u128) {
-    for peer in cx.peers.linked() {
-        if let Some(link) = cx.peers.link_supporting(peer, HISTORY_LEVEL) {
-            cx.out.send(peer, link, Lane::Urgent, PeerMessage::StateHash { index, hash });
-        }
+    for (peer, link) in cx.peers.links() {
+        cx.out.send(peer, link, Lane::Urgent, PeerMessage::StateHash { index, hash });
     }
 }
 

@@ -516,7 +516,7 @@ mod tests {
     #[test]
     fn pull_for_an_unknown_transfer_is_answered_with_gone() {
         let (mut node, mut snapshots) = follower();
-        let pull = ChunkRequest::Pull { offset: 0 };
+        let pull = ChunkRequest { offset: 0, reuse_upto: 0 };
         snapshots.handle_request(&mut node.cx(), NodeId(3), LINK, SendId(4), pull);
         assert_eq!(node.out.messages, [(NodeId(3), PeerMessage::SnapshotGone { send: SendId(4) })]);
     }

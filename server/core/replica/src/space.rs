@@ -29,7 +29,7 @@ use engine::disk::Disk;
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{Lane, LogIndex, Micros, NodeId, Raft};
-use state::{CAPACITY_LEVEL, Command, Origin, SCALE_LEVEL, encode_command};
+use state::{CAPACITY_LEVEL, Command, Origin, encode_command};
 use support::condition::Description;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
@@ -93,7 +93,7 @@ impl DiskMonitor {
     /// updates how many entry bytes the leader may send to this node.
     ///
     /// Returns whether the leader should propose empty entries, because clients may be unable to
-    /// write, and the followers of earlier releases do not ask for entries.
+    /// write.
     pub(crate) fn check_space(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -336,10 +336,10 @@ fn would_free(
     bytes >= slot_bytes && (cx.engine.is_short_of_slots() || is_worth_it())
 }
 
-/// Adds an entry without effect to the log. A follower forwards a compaction of nothing, which the
-/// leaders of earlier releases accept too, and ignores the response.
+/// Adds an entry without effect to the log. A follower forwards a compaction of nothing, and
+/// ignores the response.
 pub(crate) fn request_entry(cx: &mut Context<'_, impl Disk, impl Outbox>) {
-    if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, SCALE_LEVEL) {
+    if let Some((leader, link)) = cx.peers.leader(cx.raft) {
         let (mut command, nothing) =
             (BytesMut::new(), Command::Compact { revision: 1, by_leader: true });
         encode_command(Origin::NONE, &nothing, &mut command);
@@ -362,8 +362,6 @@ fn credit_bytes(
     oversize_bytes: u64,
 ) -> u32 {
     let engine = &*cx.engine;
-    // The leader of an earlier release would mistake `CREDIT_WAIT_BYTES` for a sign of free space.
-    let can_wait = || cx.state.read().level() >= CAPACITY_LEVEL;
     match engine.space_level() {
         _ if engine.health().is_missing_files => 0,
         SpaceLevel::Plenty | SpaceLevel::Low
@@ -375,7 +373,7 @@ fn credit_bytes(
             let half = engine.meta().slot_bytes / 2;
             u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
         }
-        SpaceLevel::Low if can_wait() && can_free(cx, oversize_bytes) => CREDIT_WAIT_BYTES,
+        SpaceLevel::Low if can_free(cx, oversize_bytes) => CREDIT_WAIT_BYTES,
         SpaceLevel::Low => CREDIT_LOW_BYTES,
         SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,
         SpaceLevel::Full => 0,

@@ -35,7 +35,7 @@ pub(crate) const HASH_REPORT: Timeout = Timeout::new(20_000, REQUEST_FLUSHES);
 /// A peer sends the next page of history. The wait doubles each time it expires, for slow links.
 pub(crate) const HISTORY_PAGE: Timeout = Timeout::new(2_000, REQUEST_FLUSHES);
 /// A member supplies some of the missing history. A member that has it sends nothing after a failed
-/// read, and releases before 0.1.5 send nothing while they replay their log.
+/// read.
 pub(crate) const HISTORY_PROGRESS: Timeout = Timeout::new(10_000, REQUEST_FLUSHES);
 /// A stalled transfer of a snapshot, of history or of a repaired value continues.
 pub(crate) const STALLED_TRANSFER: Timeout = Timeout::new(60_000, REQUEST_FLUSHES);

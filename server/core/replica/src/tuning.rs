@@ -18,7 +18,7 @@ pub struct Tuning {
     pub discard_failures_min: u32,
     /// About how many changes a run of the history holds.
     pub run_changes: usize,
-    /// The highest feature level that the node supports. A lower one simulates an older release.
+    /// The highest feature level that the node supports. A lower one simulates release 0.1.6.
     pub level_max: u16,
     /// The thresholds of the state machine.
     pub state: StateTuning,

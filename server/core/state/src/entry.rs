@@ -20,10 +20,7 @@ pub use builder::{EntryBuilder, encode_raise};
 pub(crate) use decoded::peek_command;
 pub use decoded::{DecodedCommand, NewItem, open_command};
 pub use error::EntryError;
-pub use layout::{
-    encode_command, encode_command_ref, encode_transaction, set_principal, strip_credential,
-    user_of,
-};
+pub use layout::{encode_command, encode_command_ref, encode_transaction, set_principal, user_of};
 pub use reader::{Compaction, EntryReader, time_of};
 pub use work::CommandWork;
 

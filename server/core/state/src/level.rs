@@ -46,15 +46,13 @@ pub const CAPACITY_LEVEL: u16 = 10;
 /// checkpoint for its version, and does not mistake a retention record for corruption.
 pub const RETENTION_SNAPSHOT_LEVEL: u16 = 11;
 
-/// A leader that supports this feature level limits the renewals of a client that has yet to log in.
-pub const RENEWAL_LEVEL: u16 = 11;
-
-/// A node that supports this feature level exchanges its conditions and broken links with its peers.
-pub const HEALTH_LEVEL: u16 = 11;
-
 /// The feature level that allows [`Operation::Log`](crate::Operation::Log). From this level on, a
 /// sequential put never lands before a record of its prefix.
 pub const LOG_LEVEL: u16 = 12;
+
+/// The feature level that every peer must support, and that a cluster reaches before it accepts a
+/// command. The lower levels occur only in stored data, and before a new cluster's first raise.
+pub const LEVEL_MIN: u16 = LOG_LEVEL;
 
 /// The feature level of release 0.2.0. All formats and rules that this release adds share it.
 pub const RELEASE_0_2_LEVEL: u16 = 13;

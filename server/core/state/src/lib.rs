@@ -83,8 +83,8 @@ pub use engine::tree::CompactKey;
 pub use entry::{
     COMMAND_HEADER_BYTES, CommandWork, Compaction, DecodedCommand, ENTRY_HEADER_BYTES,
     ENTRY_VERSION, EntryBuilder, EntryError, EntryReader, NewItem, encode_command,
-    encode_command_ref, encode_raise, encode_transaction, open_command, set_principal,
-    strip_credential, time_of, user_of,
+    encode_command_ref, encode_raise, encode_transaction, open_command, set_principal, time_of,
+    user_of,
 };
 pub use feed::directory::Runs;
 pub use feed::run::{EncodedRun, InvalidRun, Run, RunSize};
@@ -102,8 +102,8 @@ pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
 pub use level::{
     APPEND_LEVEL, CAPACITY_LEVEL, CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FEED_LEVEL, FIRST_LEVEL,
-    HEALTH_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, LOG_LEVEL, PRIORITY_LEVEL, RELEASE_0_2_LEVEL,
-    RENEWAL_LEVEL, RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
+    HISTORY_LEVEL, LEASE_LEVEL, LEVEL_MIN, LOG_LEVEL, PRIORITY_LEVEL, RELEASE_0_2_LEVEL,
+    RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
@@ -119,8 +119,8 @@ pub use metadata::{
 pub use mutant;
 pub use operation::{
     ConditionRef, LocatedOperation, LogOpcode, LogOperation, OPERATION_HEADER_BYTES, Operation,
-    OperationWriter, Operations, PageCheck, TRANSACTION_DEPTH_MAX, encode_appends,
-    encode_log_write, encode_operations,
+    OperationWriter, Operations, PageCheck, TRANSACTION_DEPTH_MAX, encode_log_write,
+    encode_operations,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
 pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};

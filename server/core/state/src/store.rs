@@ -114,7 +114,7 @@ pub enum RevisionError {
         revision: u64,
     },
     /// The cluster's feature level is too low to keep MVCC history.
-    #[error("revision history is unavailable until every member runs a release that supports it")]
+    #[error("this node has no history yet, because it is catching up or the cluster is starting")]
     NoHistory,
 }
 

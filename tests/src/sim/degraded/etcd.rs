@@ -80,10 +80,7 @@ impl Application {
             let is_due = link.calls[id].due_us.is_some_and(|at_us| at_us <= now_us);
             let Some(op) = is_due.then(|| self.op(id)).flatten() else { continue };
             link.calls[id].due_us = None;
-            match link.dispatcher.service().check_history(&op) {
-                Ok(()) => link.dispatcher.submit(id as u64, op).map_err(|busy| busy.to_string())?,
-                Err(error) => link.retry(id as u64, error, now_us)?,
-            }
+            link.dispatcher.submit(id as u64, op).map_err(|busy| busy.to_string())?;
         }
         while let Some(output) = link.dispatcher.poll() {
             #[expect(clippy::wildcard_enum_match_arm, reason = "the client causes no other output")]

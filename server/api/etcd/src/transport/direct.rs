@@ -276,9 +276,8 @@ impl Direct {
         identity: Identity,
     ) {
         let (is_costly, op, batch_bytes) = (is_costly(&op), Op::Kv(op), self.arrived_write_bytes);
-        let has_history = connection.service.check_history(&op).is_ok();
         let user = self.user(connection, identity);
-        let Some(user) = user.filter(|user| has_history && user.handle.has_capacity()) else {
+        let Some(user) = user.filter(|user| user.handle.has_capacity()) else {
             return self.hand_over(stream);
         };
         if !std::mem::replace(&mut user.expects_batch, true) {

@@ -62,7 +62,7 @@ pub(super) enum Outcome {
     /// An error after which the connection closes.
     Fatal(Code),
     Written(Result<Results, Failure>),
-    /// A quota has rejected a write, at this operation. A leader of release 0.1.4 names none.
+    /// A quota has rejected a write, at this operation.
     QuotaExceeded(Option<u32>),
     Found(Result<Found, Error>),
     UserNames(Vec<(Scheme, String)>),

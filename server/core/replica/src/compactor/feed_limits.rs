@@ -8,7 +8,7 @@
 
 use engine::Engine;
 use engine::disk::Disk;
-use state::{Command, FEED_LEVEL, HistoryPart, Retention, State};
+use state::{Command, HistoryPart, Retention, State};
 
 use super::losses::Cause;
 use super::size_limit::kept_bytes;
@@ -33,9 +33,6 @@ impl FeedLimits {
     pub(super) fn floor(self, state: &State, window: Option<u64>) -> (u64, Option<Cause>) {
         let (feed, since_ms) = (state.feed(), self.since_ms);
         let window_from = window.unwrap_or(feed.window_from());
-        if state.level() < FEED_LEVEL {
-            return (window_from, None);
-        }
         let in_window =
             state.compactable(&Retention { since_ms, changes: u64::MAX, value_bytes: u64::MAX });
         let expired = in_window.max(feed.compactable_by_age(since_ms)).unwrap_or(0);

@@ -1,16 +1,12 @@
 //! The retention of the cluster: the most generous of its members' limits.
 //!
-//! From `CAPACITY_LEVEL` on, each member stores its configured limits in a metadata record. A
-//! record counts while its node is a member, running or not. A member without a record is ignored,
-//! so below that level the leader's limits apply.
+//! Each member stores its configured limits in a metadata record. A record counts while its node is
+//! a member, running or not. A member without a record is ignored.
 
 use bytes::{Bytes, BytesMut};
 use engine::disk::Disk;
 use raft::{Lane, Micros, NodeId, Raft};
-use state::{
-    CAPACITY_LEVEL, Command, MetadataChange, MetadataKey, MetadataKind, Origin, State,
-    encode_command,
-};
+use state::{Command, MetadataChange, MetadataKey, MetadataKind, Origin, State, encode_command};
 
 use crate::context::Context;
 use crate::input::Outbox;
@@ -191,9 +187,9 @@ impl Announcer {
         if cx.now < self.retry_at || !cx.is_running() {
             return None;
         }
-        let leader = cx.peers.leader_supporting(cx.raft, CAPACITY_LEVEL);
+        let leader = cx.peers.leader(cx.raft);
         let (state, id, membership) = (cx.state.read(), cx.raft.id(), cx.raft.membership());
-        if state.level() < CAPACITY_LEVEL || leader.is_none() && !cx.raft.is_leader_ready() {
+        if leader.is_none() && !cx.raft.is_leader_ready() {
             return None;
         }
         let (key, record) =

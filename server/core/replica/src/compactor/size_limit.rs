@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use engine::Engine;
 use engine::disk::Disk;
 use raft::{Lane, Micros, NodeId, PeerState};
-use state::{CAPACITY_LEVEL, State};
+use state::State;
 
 use super::retention::{ClusterRetention, HistoryLimits};
 use crate::context::Context;
@@ -40,7 +40,7 @@ impl SizeLimit {
         self.report_at = cx.now.plus(CHECK_INTERVAL_US);
         self.reports.retain(|_, (_, at)| !cx.is_overdue(*at, PEER_REQUEST));
         let state = cx.state.read();
-        if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, CAPACITY_LEVEL)
+        if let Some((leader, link)) = cx.peers.leader(cx.raft)
             && !state.feed().runs().is_empty()
             && state.feed().gap().is_none()
         {

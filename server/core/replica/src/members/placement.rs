@@ -15,7 +15,7 @@ use std::task::Poll;
 use engine::disk::Disk;
 use protocol::Stat;
 use raft::{Lane, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft};
-use state::{PRIORITY_LEVEL, State};
+use state::State;
 
 use super::{Chosen, confirm_quorum};
 use crate::context::Context;
@@ -162,7 +162,7 @@ impl Placement {
         if self.priority(cx.raft.id()) == 0 || self.reported.is_some_and(is_current) {
             return;
         }
-        if let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, PRIORITY_LEVEL) {
+        if let Some((leader, link)) = cx.peers.leader(cx.raft) {
             cx.out.send(leader, link, Lane::Urgent, PeerMessage::Readiness { can_lead });
             self.reported = Some((can_lead, cx.now));
         }

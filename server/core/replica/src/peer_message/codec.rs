@@ -37,7 +37,6 @@ pub(super) enum FrameKind {
     TimeoutNow = 25,
     Read = 26,
     ReadReply = 27,
-    SnapshotPull = 32,
     SnapshotChunk = 33,
     SnapshotGone = 34,
     ValuePull = 35,
@@ -91,11 +90,6 @@ pub(super) fn encode_body(
             FrameKind::Refused
         }
         PeerMessage::Raft(message) => encode_raft(message, body, tail),
-        PeerMessage::SnapshotPull { send, offset } => {
-            put_u64(body, send.0);
-            put_u64(body, *offset);
-            FrameKind::SnapshotPull
-        }
         PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
             put_u64(body, send.0);
             put_u64(body, *offset);
@@ -372,12 +366,6 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     }
     if is(FrameKind::Refused) {
         return Ok(PeerMessage::Refused { reason: reader.string("reason")?.to_owned() });
-    }
-    if is(FrameKind::SnapshotPull) {
-        return Ok(PeerMessage::SnapshotPull {
-            send: SendId(reader.u64(WHAT)?),
-            offset: reader.u64(WHAT)?,
-        });
     }
     if is(FrameKind::SnapshotAck) {
         let (send, offset) = (SendId(reader.u64(WHAT)?), reader.u64(WHAT)?);

@@ -18,8 +18,8 @@
 //!
 //! A link starts with a hello in each direction, which lists the [`Versions`] that its sender
 //! supports. The layouts of hello and refusal never change, so that any two releases can report why
-//! they are incompatible. Versions 6, 7 and 8 add frame kinds. A node sends those only to peers that
-//! have announced feature level 7, 9 and 13 respectively, all of which support that version.
+//! they are incompatible. A node sends the frame kinds of version 8 only to peers that have
+//! announced feature level 13.
 
 use std::fmt;
 use std::time::Duration;
@@ -30,7 +30,6 @@ use thiserror::Error;
 
 use super::PeerMessage;
 use super::codec::{FrameKind, decode_body, encode_body};
-use super::fields::put_string;
 use super::probe::Probe;
 
 /// The newest peer protocol version that this release supports.
@@ -66,7 +65,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 8 };
+    pub const SUPPORTED: Versions = Versions { oldest: 7, newest: 8 };
 
     /// Returns the newest protocol version that is in both ranges, or `None` if they do not
     /// overlap. Two peers use this version on their link.
@@ -118,8 +117,8 @@ pub enum PeerFrameError {
     Malformed(#[from] Malformed),
 }
 
-/// Advice for the operator when two nodes have no protocol version in common.
-const INCOMPATIBLE_HINT: &str =
+/// Advice for the operator when two nodes cannot form a cluster.
+pub(crate) const INCOMPATIBLE_HINT: &str =
     "these releases are incompatible; stop all nodes, then start them all with the same release";
 
 /// An encoded frame, as buffers to write in order.
@@ -147,17 +146,13 @@ pub fn encode_into(message: &PeerMessage, scratch: &mut Vec<u8>, parts: &mut Par
 }
 
 /// Encodes a message that rejects a peer because it has no protocol version in common with this
-/// node. `theirs` is the peer's version range. A peer older than `GREETING_VERSION` can decode the
-/// message too.
+/// node. `theirs` is the peer's version range.
 pub fn encode_refusal(theirs: Versions) -> Parts {
     let ours = Versions::SUPPORTED;
     let reason = format!(
         "the peer supports peer protocol version {ours}, but this node supports {theirs}: {INCOMPATIBLE_HINT}"
     );
-    let mut body = Vec::new();
-    put_string(&mut body, &reason);
-    let version = theirs.newest.min(GREETING_VERSION);
-    encode_frame_as([FrameKind::Refused as u8, version, 0, 0, 0, 0, 0, 0], &body)
+    encode(&PeerMessage::Refused { reason })
 }
 
 /// Encodes a keep-alive frame.

@@ -1,8 +1,8 @@
 //! Probes, which describe a link or its ends and never reach the replica.
 //!
 //! A probe occupies the last six bytes of a keep-alive's header: its kind (u8), a zero byte, and
-//! its value (u32, little-endian). Releases before 0.1.4 ignore those bytes, so a probe needs no
-//! negotiation. A probe of an unknown kind is ignored too.
+//! its value (u32, little-endian). A probe of an unknown kind is ignored, so probes need no
+//! negotiation.
 
 use std::fmt;
 

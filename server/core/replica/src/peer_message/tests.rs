@@ -92,7 +92,6 @@ fn samples() -> Vec<PeerMessage> {
             PeerMessage::Hello(hello(None)),
             PeerMessage::Hello(hello(Some(known))),
             PeerMessage::Refused { reason: "wiped".to_owned() },
-            PeerMessage::SnapshotPull { send, offset },
             PeerMessage::SnapshotChunk { send, offset, total: 8192, bytes: payload.clone() },
             PeerMessage::SnapshotGone { send },
             PeerMessage::Relay { id: 9, relay: command },
@@ -392,13 +391,19 @@ fn link_uses_the_newest_common_version() {
     assert_eq!(common((5, 5), (9, 0)), None);
 }
 
-/// A release with peer protocol version 4 decodes only version 4 frames, so a refusal sent to it
-/// must use that version.
+/// Release 0.1.4 offers the versions 5 and 6.
 #[test]
-fn refusal_of_an_older_release_has_its_version() {
-    for (version, expected) in [(4, 4), (5, 5), (9, 5)] {
-        let theirs = Versions { oldest: version, newest: version };
-        let wire = encode_refusal(theirs).concat();
-        assert_eq!(wire[8..12], [FrameKind::Refused as u8, expected, 0, 0]);
-    }
+fn hello_of_an_older_release_gets_a_refusal_with_advice() {
+    let hello = with(&with(&joined(&hello()), 10, 5), 11, 6);
+    let theirs = Versions { oldest: 5, newest: 6 };
+    assert_eq!(
+        decode(&mut hello.clone(), HELLO_BYTES_MAX),
+        Err(PeerFrameError::Version { theirs })
+    );
+    let mut wire = BytesMut::from(&encode_refusal(theirs).concat()[..]);
+    assert_eq!(wire[8..12], [FrameKind::Refused as u8, 5, 0, 0]);
+    let Ok(Some(PeerMessage::Refused { reason })) = decode(&mut wire, HELLO_BYTES_MAX) else {
+        panic!("the refusal does not decode")
+    };
+    assert!(reason.contains("stop all nodes"), "{reason}");
 }

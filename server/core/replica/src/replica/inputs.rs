@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::{Certainty, IfNotLeader, MemberChange, Response};
 use raft::{Link, NodeId, RoleKind, StepError};
-use state::{CommandRef, open_command};
+use state::{CommandRef, LEVEL_MIN, open_command};
 use support::availability::Availability;
 
 use super::Replica;
@@ -15,7 +15,7 @@ use crate::forwarder::{Forwarder, PeerResponse};
 use crate::input::{AcquireWait, Answer, Input, Outbox, Proposal, ReplyTo};
 use crate::members;
 use crate::membership::Member;
-use crate::peer_message::{Forward, PeerMessage, SpaceNeed};
+use crate::peer_message::{Forward, INCOMPATIBLE_HINT, PeerMessage, SpaceNeed};
 use crate::quotas::Claimant;
 use crate::repair::FetchReply;
 use crate::replays::FeedRead;
@@ -51,9 +51,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::JobFinished => {}
             Input::AwaitHistory { reply_to, revision } => {
                 self.snapshots.await_history(reply_to, revision, self.now);
-            }
-            Input::Watch { reply_to, after, .. } => {
-                self.out.answer(reply_to, Answer::ReadOn { after });
             }
             Input::Fetch { reply_to, wanted, pin } => {
                 let reply_to = reply_to.arrived(self.clock.arrived());
@@ -92,7 +89,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             // Ignore a failed send: the requester of the report may have stopped waiting.
             Input::Report(to) => drop(to.send(Box::new(self.report()))),
-            Input::Watches(to) => drop(to.send(Vec::new())),
             Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, nodes),
             Input::Join(request) => self.serve_or_hold(MemberRequest::Join(*request), None),
             Input::PeerUp { peer, incarnation, known, link, advertise } => {
@@ -105,12 +101,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 members::disconnect_replaced(&mut context!(self));
                 self.out.leader(self.peers.leader_hint(&self.raft));
             }
-            Input::PeerLost { peer, link } => {
-                self.peers.lost(peer, link);
-                self.automatic.link_changed(peer, self.now);
-                self.raft.peer_lost(peer, link);
-                self.forwarder.fail_link(&mut context!(self), peer, link);
-            }
+            Input::PeerLost { peer, link } => self.handle_lost_link(peer, link),
             // A follower may still take this node for the leader. Without a rejection, it would
             // report an unknown outcome when the link closes.
             Input::Peer { from, link, message: PeerMessage::Relay { id, .. } }
@@ -126,6 +117,34 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),
             Input::Stop => self.request_shutdown(),
         }
+    }
+
+    fn handle_lost_link(&mut self, peer: NodeId, link: Link) {
+        self.peers.lost(peer, link);
+        self.automatic.link_changed(peer, self.now);
+        self.raft.peer_lost(peer, link);
+        self.forwarder.fail_link(&mut context!(self), peer, link);
+    }
+
+    /// Handles the first message on a link, and its repetitions after a raise.
+    ///
+    /// The hello of a release below [`LEVEL_MIN`] may offer a supported protocol version. The link
+    /// counts as lost at once, so that no vote or acknowledgement of such a peer reaches Raft.
+    fn handle_levels(&mut self, peer: NodeId, link: Link, state: u16, supported: u16) {
+        let is_new = self.peers.set_level(peer, link, supported);
+        if supported >= LEVEL_MIN {
+            self.levels.observe(state);
+            return self.clock.report(&mut context!(self), peer);
+        }
+        if is_new {
+            tracing::warn!(
+                %peer,
+                "rejected a peer that supports feature level {supported}, but this node needs \
+                 {LEVEL_MIN}: {INCOMPATIBLE_HINT}"
+            );
+        }
+        self.out.close(peer, link);
+        self.handle_lost_link(peer, link);
     }
 
     fn keep_alive(&mut self, reply_to: ReplyTo, if_not_leader: IfNotLeader, renewal: Renewal) {
@@ -196,17 +215,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         waiter: Option<Waiter>,
         requester: Option<Requester>,
     ) {
-        let command = self.levels.downgrade(&self.state, command);
-        if !self.proposer.fits(&command) {
+        if !self.proposer.fits(command) {
             self.propose_entry();
         }
-        self.proposer.push(&self.clock, &command, waiter, requester);
+        self.proposer.push(&self.clock, command, waiter, requester);
         if self.proposer.is_full() {
             self.propose_entry();
         }
     }
-    /// On a slow link, heartbeats wait behind bulk data, so it postpones an election. An empty reply
-    /// delays nothing, and a former leader may send such replies forever.
+
+    /// On a slow link, heartbeats wait behind bulk data, so it postpones an election. An empty
+    /// reply delays nothing, and a former leader may send such replies forever.
     fn bulk_data_arrived(&mut self, from: NodeId, link: Link, bytes: &[u8]) {
         if !bytes.is_empty() {
             self.raft.partial_message_received(from, link);
@@ -232,12 +251,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     self.out.close(from, link);
                 }
             }
-            PeerMessage::SnapshotPull { send, offset } => {
-                let request = ChunkRequest::Pull { offset };
-                self.snapshots.handle_request(&mut context!(self), from, link, send, request);
-            }
             PeerMessage::SnapshotAck { send, offset, reuse_upto } => {
-                let request = ChunkRequest::Ack { offset, reuse_upto };
+                let request = ChunkRequest { offset, reuse_upto };
                 self.snapshots.handle_request(&mut context!(self), from, link, send, request);
             }
             PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
@@ -289,9 +304,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.repair.handle_entries_reply(&mut context!(self), from, id, &batches);
             }
             PeerMessage::Levels { state, supported } => {
-                self.levels.observe(state);
-                self.peers.set_level(from, link, supported);
-                self.clock.report(&mut context!(self), from);
+                self.handle_levels(from, link, state, supported);
             }
             PeerMessage::StateHash { index, hash } => {
                 self.self_check.handle_hash(&context!(self), from, index, hash);

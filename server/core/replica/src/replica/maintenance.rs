@@ -52,7 +52,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.levels.check(&mut context!(self), self.clock.timestamp_ms())?;
         self.levels.publish(&context!(self), self.applier.is_replaying(), self.published.signals());
-        self.expire_keys();
+        if self.levels.allows_commands(&self.state) {
+            self.expire_keys();
+        }
         let (cx, commits) = (&mut context!(self), self.availability.commits());
         self.snapshots.advance_streams(cx, &mut self.values, &self.run_writer, commits);
         self.replays.advance(cx, &mut self.values, commits);
@@ -84,20 +86,28 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.health.tick(&mut context!(self), conditions);
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
-        if let Some(announcement) = self.compactor.tick(&mut context!(self), timestamp_ms) {
-            self.push_own(&announcement);
-        }
+        self.compactor.tick(&mut context!(self), timestamp_ms);
         let incoming_bytes = self.snapshots.incoming_bytes();
         self.memory.tick(&mut context!(self), self.applier.is_replaying(), incoming_bytes);
-        let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);
-        if let Some(compaction) = self.snapshots.due_compaction(&context!(self)).or(compaction) {
-            self.push_own(&compaction);
-        }
         self.tick_availability();
         self.forwarder.tick(&mut context!(self), applied, &mut self.waiters);
         self.expire_queued_commands();
         if let Some(finding) = self.self_check.tick(&mut context!(self), applied) {
             self.quarantine(finding);
+        }
+        if self.levels.allows_commands(&self.state) {
+            self.propose_upkeep(timestamp_ms);
+        }
+    }
+
+    /// Proposes the commands that the cluster needs from time to time.
+    fn propose_upkeep(&mut self, timestamp_ms: u64) {
+        if let Some(announcement) = self.compactor.announce(&mut context!(self)) {
+            self.push_own(&announcement);
+        }
+        let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);
+        if let Some(compaction) = self.snapshots.due_compaction(&context!(self)).or(compaction) {
+            self.push_own(&compaction);
         }
         for expiry in self.deadlines.take_due(&context!(self)) {
             self.push_own(&expiry);

@@ -108,12 +108,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Keeps commands queued until a new leader has applied the entries that it inherits, because
-    /// those may define quotas or append records. A cluster without space may never commit, and
-    /// rejects writes instead.
+    /// those may define quotas or append records, and any raise to the minimum feature level. A
+    /// cluster without space may never commit, and rejects writes instead.
     #[inline]
     fn hold_if_unready(&mut self) {
         if self.is_leading()
-            && self.applier.applied().term != self.raft.term()
+            && (self.applier.applied().term != self.raft.term()
+                || !self.levels.allows_commands(&self.state))
             && cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Full
         {
             self.scheduler.plan_turn(self.now, 0, true);

@@ -44,9 +44,7 @@ impl PeerQueue for Recorder {
 
 impl Outbox for Recorder {
     fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
-        if let PeerMessage::SnapshotPull { offset, .. } | PeerMessage::SnapshotAck { offset, .. } =
-            message
-        {
+        if let PeerMessage::SnapshotAck { offset, .. } = message {
             self.pulls.push(offset);
         }
         if let PeerMessage::SnapshotChunk { bytes, .. } = &message {

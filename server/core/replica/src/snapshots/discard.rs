@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use engine::Engine;
 use engine::disk::Disk;
 use raft::{Lane, Link, LogId, Micros, NodeId, RollCall};
-use state::SCALE_LEVEL;
 
 use super::choice::snapshot_bytes;
 use crate::context::Context;
@@ -130,7 +129,6 @@ impl DiscardRequests {
         link: Link,
     ) {
         if cx.raft.needs_snapshot(peer)
-            && cx.state.read().level() >= SCALE_LEVEL
             && let Some(call) = cx.raft.roll_call()
         {
             self.waiting.insert(peer, (link, call, cx.deadline(PEER_RESPONSE)));
@@ -148,9 +146,9 @@ impl DiscardRequests {
     }
 }
 
-/// Returns the link to `leader`, if this node has data to discard and `leader` can permit that.
+/// Returns the link to `leader`, if this node has data to discard.
 fn link_for_request(cx: &Context<'_, impl Disk, impl Outbox>, leader: NodeId) -> Option<Link> {
-    cx.peers.link_supporting(leader, SCALE_LEVEL).filter(|_| cx.raft.last_index().0 > 0)
+    cx.peers.link(leader).filter(|_| cx.raft.last_index().0 > 0)
 }
 
 /// Permits `peer` to discard its data.

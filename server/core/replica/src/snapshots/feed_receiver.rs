@@ -16,7 +16,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use protocol::ChangePosition;
 use raft::{Lane, Link, Micros, NodeId, Raft};
-use state::{Command, EncodedRun, FEED_LEVEL, HistoryPart, Run, revision_after};
+use state::{Command, EncodedRun, HistoryPart, Run, revision_after};
 
 use super::history_copies::is_beyond_the_log;
 use super::history_saver::HistorySaver;
@@ -131,8 +131,7 @@ impl FeedReceiver {
             (self.cursor, self.has_supplied) = (ChangePosition::default(), false);
         }
         let gap = next.unwrap_or(first.clone());
-        let linked = cx.peers.linked().into_iter();
-        let peers = linked.filter_map(|id| Some((id, cx.peers.link_supporting(id, FEED_LEVEL)?)));
+        let peers = cx.peers.links();
         let Some((peer, link)) = peers.min_by_key(|(id, _)| (id.0 < self.next_peer, *id)) else {
             return;
         };

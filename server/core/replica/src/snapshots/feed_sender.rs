@@ -5,7 +5,7 @@
 //! round trip and a flush.
 //!
 //! The sender skips the changes that it lacks or cannot read, and replies with the first run after
-//! them. A peer below `CAPACITY_LEVEL` would reject such a run, and gets an empty reply.
+//! them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use engine::ValueRequest;
 use engine::disk::Disk;
 use protocol::ChangePosition;
 use raft::{Lane, NodeId};
-use state::{CAPACITY_LEVEL, RevisionError, Run, RunSize};
+use state::{RevisionError, Run, RunSize};
 
 use crate::context::{Context, Requester};
 use crate::input::Outbox;
@@ -99,7 +99,7 @@ impl FeedSenders {
                         if start == request.start {
                             request.held_from = held;
                         }
-                        if !request.skip_to(cx, held) {
+                        if !request.skip_to(held) {
                             break;
                         }
                     }
@@ -128,7 +128,7 @@ impl FeedSenders {
         if results.is_none() {
             let run_end = cx.state.read().feed().run_end_after(request.wanted.start);
             let end = request.run.take().map(|(_, selected)| selected.end).or(run_end);
-            if end.is_some_and(|end| request.skip_to(cx, end)) {
+            if end.is_some_and(|end| request.skip_to(end)) {
                 self.requests.insert(peer, request);
                 return;
             }
@@ -167,15 +167,9 @@ impl FeedSenders {
 
 impl Request {
     /// Continues at `position`. Returns `false` if the reply must be sent instead.
-    fn skip_to(
-        &mut self,
-        cx: &Context<'_, impl Disk, impl Outbox>,
-        position: ChangePosition,
-    ) -> bool {
-        let may_skip = self.joined.is_empty()
-            && self.wanted.start < position
-            && position < self.wanted.end
-            && cx.peers.link_supporting(self.from.peer, CAPACITY_LEVEL).is_some();
+    fn skip_to(&mut self, position: ChangePosition) -> bool {
+        let may_skip =
+            self.joined.is_empty() && self.wanted.start < position && position < self.wanted.end;
         if may_skip {
             (self.wanted.start, self.read) = (position, None);
         }

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use engine::disk::Disk;
 use protocol::{Error, ErrorCode, Stat};
 use raft::{Link, LogIndex, Micros, NodeId, PeerState, PeerStatus, Raft, RoleKind, RollCall, Term};
-use state::{Command, HistoryPart, SCALE_LEVEL, State};
+use state::{Command, HistoryPart, State};
 
 use super::history_receiver::{EmptyFetch, HistoryReceiver, compaction_advice};
 use crate::context::Context;
@@ -77,15 +77,14 @@ impl HistoryCopies {
         own: &mut HistoryReceiver,
     ) {
         let state = cx.state.read();
-        let (may_be_missing, is_complete) =
-            (state.level() >= SCALE_LEVEL, state.missing_history().is_none());
+        let is_complete = state.missing_history().is_none();
         let has_feed = state.feed().first_revision() < state.feed().window_from();
         drop(state);
         if is_complete {
             self.handover.cancel();
             self.hand_overs = 0;
         }
-        if !may_be_missing || !cx.raft.is_leader_ready() {
+        if !cx.raft.is_leader_ready() {
             self.handover.cancel();
             return self.members.clear();
         }
@@ -175,7 +174,7 @@ impl HistoryCopies {
             let is_up = call.is_none_or(|call| cx.raft.has_answered(*id, call));
             *id != node && is_current && is_up && self.is_stored(cx.raft, &state, own, *id)
         };
-        if state.level() < SCALE_LEVEL || others.any(is_copy) {
+        if others.any(is_copy) {
             return Ok(());
         }
         let problem = format!("node {node} may have the last copy of the history");
@@ -213,9 +212,7 @@ impl HistoryCopies {
         if id == raft.id() {
             return own.is_stored(state);
         }
-        // Below this level, every snapshot includes the history.
-        state.level() < SCALE_LEVEL
-            || self.members.get(&id).is_some_and(|copy| copy.stage == Stage::Stored)
+        self.members.get(&id).is_some_and(|copy| copy.stage == Stage::Stored)
     }
 
     /// Returns a member's record, unless the term or the link has changed since the last tick.
@@ -231,7 +228,7 @@ impl HistoryCopies {
             cx.raft.membership().contains(*id) && contact == Some(copy.contact)
         });
         for peer in cx.raft.peers() {
-            let Some(link) = cx.peers.link_supporting(peer.id, SCALE_LEVEL) else { continue };
+            let Some(link) = cx.peers.link(peer.id) else { continue };
             let contact = (cx.raft.term(), link);
             let new = MemberCopy { contact, stage: Stage::Lagging, lack: None, recheck_at: cx.now };
             let copy = self.members.entry(peer.id).or_insert(new);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Engine, Location};
 use raft::{Lane, Link, Micros, NodeId};
-use state::{Backfill, SCALE_LEVEL, State};
+use state::{Backfill, State};
 
 use super::BATCHES_MAX;
 use super::history_saver::HistorySaver;
@@ -223,10 +223,7 @@ impl HistoryReceiver {
 
     /// Asks the next peer in turn. The leader is first, because it sees the commit latency.
     fn start(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, before: u64) {
-        let linked = cx.peers.linked().into_iter();
-        let peers: Vec<_> = linked
-            .filter_map(|id| Some((id, cx.peers.link_supporting(id, SCALE_LEVEL)?)))
-            .collect();
+        let peers: Vec<_> = cx.peers.links().collect();
         let is_next = |(id, _): &&(NodeId, Link)| match self.last_peer {
             None => cx.raft.leader() == Some(*id),
             Some(last) => *id > last,

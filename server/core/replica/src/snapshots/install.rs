@@ -6,7 +6,7 @@
 use engine::disk::Disk;
 use engine::{CheckpointError, Engine};
 use raft::{InstallId, LogId, LogIndex, NodeId, SendId, SnapshotMeta};
-use state::{ReusableValues, Runs, SCALE_LEVEL, State};
+use state::{ReusableValues, Runs, State};
 
 use super::SnapshotTransfer;
 use super::receiver::{Attempt, Progress, ReceivedChunk, Receiver, lack_of_room};
@@ -257,13 +257,10 @@ impl SnapshotTransfer {
         match progress {
             None | Some(Progress::Wait) => {}
             Some(Progress::Pull(offset)) => {
-                if let Some(link) = cx.peers.link_supporting(from, SCALE_LEVEL) {
+                if let Some(link) = cx.peers.link(from) {
                     let reuse_upto = self.receiver.as_ref().map_or(0, Receiver::reuse_upto);
                     let ack = PeerMessage::SnapshotAck { send, offset, reuse_upto };
                     cx.out.send(from, link, raft::Lane::Bulk, ack);
-                } else if let Some(link) = cx.peers.link(from) {
-                    let pull = PeerMessage::SnapshotPull { send, offset };
-                    cx.out.send(from, link, raft::Lane::Bulk, pull);
                 }
             }
             Some(Progress::NoRoom(reason)) => {
@@ -273,8 +270,7 @@ impl SnapshotTransfer {
                         reason,
                         "no disk space for a required snapshot, so this node lags; free disk space \
                          or raise --space-max; if the snapshot would fit without this node's old \
-                         data, the node discards that data once all members are upgraded and the \
-                         other voters form a quorum"
+                         data, the node discards that data once the other voters form a quorum"
                     );
                 } else {
                     tracing::debug!(%from, reason, "still no disk space for a snapshot");

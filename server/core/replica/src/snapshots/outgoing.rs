@@ -8,7 +8,6 @@ use engine::disk::Disk;
 use engine::{CheckpointInfo, ReadError};
 use raft::{Lane, Link, Micros, NodeId, SendId};
 
-use super::CHUNK_BYTES;
 use super::chunk::{Chunk, chunk_bytes};
 use super::stream::Stream;
 use super::window::TransferWindow;
@@ -26,13 +25,12 @@ pub(super) const READ_ID_BIT: u64 = 1 << 63;
 /// Checkpoint bytes per read, which the worker expands in a few milliseconds.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a receiver asks of the sender.
+/// A receiver's request for as many chunks after `offset` as the window allows.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Request {
-    /// Exactly the chunk at `offset`. Receivers of peer protocol version 5 ask in this way.
-    Pull { offset: u64 },
-    /// As many chunks after `offset` as the window allows.
-    Ack { offset: u64, reuse_upto: u64 },
+pub(crate) struct Request {
+    pub(crate) offset: u64,
+    /// The receiver's revision. The sender may omit the current values written up to it.
+    pub(crate) reuse_upto: u64,
 }
 
 #[derive(Debug)]
@@ -44,7 +42,7 @@ pub(super) struct Outgoing {
     /// The offset of the next chunk.
     pub(super) offset: u64,
     step: Step,
-    flow: Flow,
+    window: TransferWindow,
 }
 
 #[derive(Debug)]
@@ -62,29 +60,16 @@ enum Step {
     Failed,
 }
 
-#[derive(Debug)]
-enum Flow {
-    /// One chunk per request. `last` is the previous chunk, which may be requested again.
-    Pulled {
-        is_wanted: bool,
-        last: Option<(u64, PeerMessage)>,
-    },
-    Windowed(TransferWindow),
-}
-
 impl Outgoing {
     pub(super) fn new(send: SendId, peer: NodeId, link: Link, info: CheckpointInfo) -> Outgoing {
-        let flow = Flow::Pulled { is_wanted: false, last: None };
-        Outgoing { send, peer, link, info, offset: 0, step: Step::Offered, flow }
+        let window = TransferWindow::default();
+        Outgoing { send, peer, link, info, offset: 0, step: Step::Offered, window }
     }
 
     /// Handles a request, and returns whether it can be served. The first one may resume at any
     /// offset.
-    pub(super) fn request(&mut self, request: Request, now: Micros, out: &mut impl Outbox) -> bool {
-        let (offset, reuse_upto) = match request {
-            Request::Pull { offset } => (offset, 0),
-            Request::Ack { offset, reuse_upto } => (offset, reuse_upto),
-        };
+    pub(super) fn request(&mut self, request: Request, now: Micros) -> bool {
+        let Request { offset, reuse_upto } = request;
         if matches!(self.step, Step::Offered) {
             self.offset = offset;
             self.step = Step::Idle(Stream::new(self.info.body_bytes, offset, reuse_upto).into());
@@ -92,19 +77,7 @@ impl Outgoing {
         if matches!(self.step, Step::Failed) || offset > self.offset {
             return false;
         }
-        match (request, &mut self.flow) {
-            (Request::Ack { .. }, Flow::Windowed(window)) => window.acknowledged(offset, now),
-            (Request::Ack { .. }, flow) => *flow = Flow::Windowed(TransferWindow::default()),
-            (Request::Pull { .. }, Flow::Pulled { last: Some((at, chunk)), .. })
-                if *at == offset =>
-            {
-                out.send(self.peer, self.link, Lane::Bulk, chunk.clone());
-            }
-            (Request::Pull { .. }, Flow::Pulled { is_wanted, .. }) if offset == self.offset => {
-                *is_wanted = true;
-            }
-            (Request::Pull { .. }, _) => return false,
-        }
+        self.window.acknowledged(offset, now);
         true
     }
 
@@ -178,11 +151,8 @@ impl Outgoing {
         mut stream: Box<Stream>,
         pacer: &mut Pacer,
     ) -> Step {
-        let (is_wanted, bytes) = match &self.flow {
-            Flow::Pulled { is_wanted, .. } => (*is_wanted, CHUNK_BYTES),
-            Flow::Windowed(window) => (window.has_room(), chunk_bytes(window, pacer)),
-        };
-        if !is_wanted || !pacer.admits(cx.now) {
+        let bytes = chunk_bytes(&self.window, pacer);
+        if !self.window.has_room() || !pacer.admits(cx.now) {
             return Step::Idle(stream);
         }
         if let Some(offset) = stream.next_read(bytes) {
@@ -209,12 +179,7 @@ impl Outgoing {
         let message = PeerMessage::SnapshotChunk { send, offset, total, bytes: chunk.bytes.into() };
         self.offset += bytes as u64 + chunk.omitted_bytes;
         pacer.sent(bytes, cx.now);
-        match &mut self.flow {
-            Flow::Pulled { is_wanted, last } => {
-                (*is_wanted, *last) = (false, Some((offset, message.clone())));
-            }
-            Flow::Windowed(window) => window.sent(self.offset, bytes, cx.now),
-        }
+        self.window.sent(self.offset, bytes, cx.now);
         cx.out.send(self.peer, self.link, Lane::Bulk, message);
         // An empty chunk tells the receiver that its offset is beyond the end.
         if self.offset >= total || bytes == 0 {

@@ -135,7 +135,7 @@ impl Senders {
         request: Request,
     ) -> bool {
         let sending = self.sending.get_mut(&send.0).filter(|sending| sending.peer == from);
-        sending.is_some_and(|sending| sending.request(request, cx.now, cx.out))
+        sending.is_some_and(|sending| sending.request(request, cx.now))
     }
 
     /// Handles a completed read of checkpoint bytes.

@@ -2,11 +2,10 @@
 //! only the current state.
 
 use bytes::Bytes;
-use engine::format::FORMAT_VERSION;
 use protocol::{Certainty, ErrorCode, Operation};
 use replica::peer_message::Sender;
 use replica::{Answer, ReplicaError};
-use state::{CAPACITY_LEVEL, Command, encode_operations};
+use state::{Command, encode_operations};
 
 use crate::cluster::Cluster;
 use crate::space::{check_count, delete, put};
@@ -150,22 +149,6 @@ fn idle_nodes_shrink_to_the_size_of_new_ones_and_then_rest() {
     assert_eq!(cluster.node(leader).raft().last_index(), last);
     (1..=3).for_each(|id| cluster.restart(id));
     check_count(&mut cluster, 12);
-}
-
-/// Release 0.1.5 cannot open a directory that has returned a log file.
-#[test]
-fn nodes_keep_their_log_files_while_they_can_roll_back() {
-    let (mut cluster, leader) =
-        Cluster::led_with(|settings| settings.tuning.level_max = CAPACITY_LEVEL - 1);
-    cluster.await_state(leader, |state| state.level() == CAPACITY_LEVEL - 1);
-    (0..200).for_each(|number| assert!(put(&mut cluster, leader, number)));
-    delete(&mut cluster, leader, (0..200).collect());
-    compact_all(&mut cluster, leader);
-    cluster.advance_seconds(40);
-    for id in 1..=3 {
-        let engine = cluster.node(id).engine();
-        assert_eq!((engine.status().slots_returned, engine.meta().format), (0, FORMAT_VERSION));
-    }
 }
 
 /// Regression: the reserve counted every change of the window, three times.

@@ -5,9 +5,7 @@ use protocol::ErrorCode;
 use raft::{Message, NodeId, PeerState};
 use replica::peer_message::PeerMessage;
 use replica::{Answer, Input, MembersRequest};
-use state::{
-    Command, Origin, Outcome, PRIORITY_LEVEL, RevisionError, SCALE_LEVEL, State, StateTuning,
-};
+use state::{Command, Origin, Outcome, RevisionError, SCALE_LEVEL, State, StateTuning};
 
 use crate::cluster::Cluster;
 use crate::space::{put, with_follower_behind};
@@ -194,32 +192,6 @@ fn snapshot_over_a_long_link_takes_few_round_trips() {
     // The snapshot has 12 MB.
     let round_trips = (cluster.now_us() - start) / ROUND_TRIP_US;
     assert!(round_trips <= 6, "{round_trips} round trips");
-}
-
-/// A node of the previous release pulls each chunk, and its snapshots include the history.
-#[test]
-fn snapshot_below_the_feature_level_includes_the_history() {
-    let mut cluster = Cluster::stopped(1..=3);
-    cluster.settings.tuning.level_max = PRIORITY_LEVEL;
-    cluster.start_all();
-    let leader = cluster.leader();
-    let follower = leader % 3 + 1;
-    cluster.await_state(follower, |state| state.level() == PRIORITY_LEVEL);
-    cluster.isolate(follower);
-    cluster.node(leader).tuning_mut().snapshot_lag_bytes_min = 0;
-    overwrite(&mut cluster, leader, 10);
-    // Small entries take a whole block of the log each.
-    for _ in 0..600 {
-        let request = cluster.put(leader);
-        cluster.answer(leader, request);
-    }
-    cluster.reconnect(follower);
-    let revision = cluster.read(leader, State::revision);
-    without_history(&mut cluster, follower, |it| {
-        it.read(follower, |state| state.revision() == revision)
-    });
-    assert!(cluster.node(follower).outbox().pulls.len() > 1);
-    assert_has_first_value(&mut cluster, follower);
 }
 
 #[test]

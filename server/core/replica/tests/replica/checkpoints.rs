@@ -8,7 +8,7 @@ use protocol::{Lifetime, MemberChange, Operation};
 use raft::RoleKind;
 use replica::{Answer, Input, MembersRequest};
 use state::fuzzing::generator::Random;
-use state::{Command, Origin, Outcome, SUPPORTED_LEVEL, encode_appends};
+use state::{Command, Origin, Outcome, SUPPORTED_LEVEL, encode_operations};
 use tokio::sync::oneshot;
 
 use crate::cluster::Cluster;
@@ -146,8 +146,8 @@ fn put_of_a_large_value_encodes_few_keys_and_keeps_the_replay_short() {
 fn append_of_a_large_value_encodes_few_keys() {
     let mut random = Random::new(1);
     let costs = costs_of(u64::MAX, |_| {
-        let record = Operation::put_sequential(Lifetime::Endless, "orders/", value(&mut random));
-        Command::Transaction { operations: encode_appends(&[record]) }
+        let record = Operation::put_numbered(Lifetime::Endless, "orders/", value(&mut random));
+        Command::Transaction { operations: encode_operations(&[record]) }
     });
     assert!(costs.encoded_keys <= 450, "{costs:?}");
 }

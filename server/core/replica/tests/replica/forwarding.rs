@@ -321,19 +321,6 @@ fn keep_alive_through_a_follower_costs_no_entry() {
     assert_eq!(cluster.node(leader).raft().last_index(), last);
 }
 
-/// A leader of an older release would reject a forwarded request as malformed and close the link.
-#[test]
-fn nothing_is_forwarded_to_an_older_leader() {
-    let (mut cluster, leader) = Cluster::led_with(|settings| settings.tuning.level_max = 0);
-    cluster.relay();
-    let follower = leader % 3 + 1;
-    let request = cluster.put(follower);
-    let Answer::Error(error) = cluster.answer(follower, request) else {
-        panic!("the put was executed")
-    };
-    assert_eq!(error.leader.map(|leader| leader.node), Some(leader));
-}
-
 #[test]
 fn malformed_forwarded_command_closes_the_link() {
     let (mut cluster, leader, follower) = forwarding();

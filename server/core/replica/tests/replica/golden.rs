@@ -2,6 +2,7 @@
 //! README describes how they were created.
 
 mod contents;
+mod degraded;
 mod directories;
 mod levels;
 mod nodes;

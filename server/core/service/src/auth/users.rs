@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use etcd_auth::{Catalog, Change, KeyPermission, Namespace, NewPassword};
 use protocol::{Error, ErrorCode, Operation, Origin, Request, Response};
-use state::{ItemRef, LEASE_LEVEL, RESERVED_KEYS, Record, State, ValueRef};
+use state::{ItemRef, RESERVED_KEYS, Record, State, ValueRef};
 use support::password::PasswordHash;
 use support::random::random;
 
@@ -132,9 +132,6 @@ impl Users {
     /// Submits a planned transaction, and returns its revision. Returns `None` if the transaction
     /// had no effect because users or roles have changed since it was planned.
     async fn commit(&self, operations: Vec<Operation>) -> Result<Option<u64>, Error> {
-        if self.service.replica.read_state().level() < LEASE_LEVEL {
-            return Err(self.service.replica.signals.missing_level(LEASE_LEVEL));
-        }
         let mut connection = self.identity.connect(&self.service);
         match connection.call(Request::Transaction { origin: Origin::NONE, operations }).await {
             Ok(Response::Transaction { revision, .. }) => Ok(Some(revision)),

@@ -11,7 +11,7 @@ use protocol::{Error, MemberChange};
 use raft::NodeId;
 use replica::membership::{Member, MemberTable};
 use replica::{Answer, Input, MembersRequest};
-use state::{LEASE_LEVEL, Metadata, MetadataChange, MetadataKey, MetadataKind, State};
+use state::{Metadata, MetadataChange, MetadataKey, MetadataKind, State};
 use tokio::time::sleep;
 use znode::{Scheme, decode_acl, keys};
 
@@ -63,8 +63,7 @@ impl Upkeep {
     /// Runs one round of comparing and correcting the cluster metadata.
     pub async fn round(&self) -> Result<(), Error> {
         let cluster = Cluster::of(&self.service);
-        let level = self.service.replica.read_state().level();
-        if level < LEASE_LEVEL || cluster.check_loaded().is_err() {
+        if cluster.check_loaded().is_err() {
             return Ok(());
         }
         // Read the metadata before the member list, so that the list includes every member that has

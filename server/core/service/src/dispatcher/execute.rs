@@ -6,12 +6,11 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use protocol::{
-    Append, BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, LogRequest, Request, Response,
-    Scan,
+    BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, LogRequest, Request, Response, Scan,
 };
 use replica::{Input, Proposal, SpaceNeed};
 use state::mutant::{self, Mutant};
-use state::{HISTORY_LEVEL, Origin, encode_command_ref, set_principal};
+use state::{Origin, encode_command_ref, set_principal};
 
 use super::inflight::{PendingRequest, Read, Route, Slot};
 use super::{Dispatcher, RETRY_AFTER_MS};
@@ -22,8 +21,7 @@ use crate::clients::Closing;
 use crate::read::{Query, ReadOnlyTxn};
 use crate::service::shutting_down;
 use crate::write::{
-    KvPlan, Plan, compared_log, is_sheddable, plan, plan_append, plan_bulk, plan_hide_history,
-    plan_kv, plan_log,
+    KvPlan, Plan, compared_log, is_sheddable, plan, plan_bulk, plan_hide_history, plan_kv, plan_log,
 };
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -36,7 +34,6 @@ impl<S: ReplySink> Dispatcher<S> {
         let pending = PendingRequest::new(id, bytes, op.kind(), Route::Reply);
         match op {
             Op::Request(request) => self.start_request(pending, if_not_leader, request),
-            Op::Append(append) => self.start_append(pending, if_not_leader, append),
             Op::Log(request) => self.start_log(pending, if_not_leader, request),
             Op::Kv(op) => self.start_kv(pending, if_not_leader, op),
             Op::Watch(watch, policy) => self.start_stream(pending, if_not_leader, watch, policy),
@@ -65,21 +62,6 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         let (valid, level) = (request.validate(&self.service.limits), self.reachable_level());
         match valid.and_then(|()| plan(request, level, &self.authorizer, &mut self.commands)) {
-            Ok(plan) => self.execute(pending, if_not_leader, plan),
-            Err(error) => self.reject(pending, error),
-        }
-    }
-
-    fn start_append(
-        &mut self,
-        pending: PendingRequest,
-        if_not_leader: IfNotLeader,
-        append: Append,
-    ) {
-        let valid = self.admit(false).and_then(|()| append.validate(&self.service.limits));
-        let level = self.reachable_level();
-        match valid.and_then(|()| plan_append(append, level, &self.authorizer, &mut self.commands))
-        {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }
@@ -195,18 +177,15 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Takes the command that was just encoded, and adds the client's identity to the command.
-    /// `level` is the command's minimum feature level. Also returns the level that the command
-    /// needs with the identity.
     #[inline]
-    pub(super) fn take_command(&mut self, mut level: u16) -> (Bytes, u16) {
+    pub(super) fn take_command(&mut self) -> Bytes {
         self.has_ordinary_writes = !self.authorizer.awaits_restore()
             || self.has_ordinary_writes && self.inflight.requests + self.inflight.waiting > 0;
         let user = self.authorizer.user();
         if user != 0 {
             set_principal(user, self.authorizer.credential(), &mut self.commands);
-            level = level.max(HISTORY_LEVEL);
         }
-        (self.commands.split().freeze(), level)
+        self.commands.split().freeze()
     }
 
     /// Proposes the command that was just encoded, which waits for no lock.
@@ -217,7 +196,7 @@ impl<S: ReplySink> Dispatcher<S> {
         room: SpaceNeed,
         level: u16,
     ) {
-        let (command, level) = self.take_command(level);
+        let command = self.take_command();
         let reply_to = self.register(slot);
         let proposal = Proposal {
             reply_to,
@@ -258,7 +237,7 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         match plan {
             Plan::Write { room, wait, level, operations } => {
-                let (command, level) = self.take_command(level);
+                let command = self.take_command();
                 let slot = if wait.as_ref().is_some_and(|wait| wait.wait_ms != Some(0)) {
                     if let Err(error) = self.check_waiting(pending.bytes) {
                         return self.fail(pending, error);

@@ -203,7 +203,7 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Ok(Step::Unlocked(work)) => return Some(Deferred::Rest(pending, work)),
             Ok(step) => self.finish_step(pending, step),
-            Err(error) => self.fail(pending, explain(applied, self.service.explain_history(error))),
+            Err(error) => self.fail(pending, explain(applied, error)),
         }
         None
     }

@@ -193,7 +193,7 @@ impl<S: ReplySink> Dispatcher<S> {
             return Err(shutting_down());
         }
         if !has_history {
-            return Err(self.service.no_history());
+            return Err(revision_error(&RevisionError::NoHistory));
         }
         if self.cursors.stream(pending.id).is_some() {
             let message = format!("watch stream {} is already open", pending.id);
@@ -519,7 +519,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 let reply_to = self.register(Slot::Watches(vec![key]));
                 self.inputs.push(Input::AwaitHistory { reply_to, revision });
             }
-            Err(error) => self.interrupt_watch(key, self.service.explain_history(error)),
+            Err(error) => self.interrupt_watch(key, error),
         }
     }
 

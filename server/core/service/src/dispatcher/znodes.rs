@@ -280,10 +280,11 @@ impl<S: ReplySink> Dispatcher<S> {
     ) {
         encode_command_ref(Origin::NONE, command, &mut self.commands);
         // Only writes carry the user, so that a revoked login does not affect the session.
-        let (command, level) = if matches!(stage, ZnodeStage::Write) {
-            self.take_command(command.level())
+        let level = command.level();
+        let command = if matches!(stage, ZnodeStage::Write) {
+            self.take_command()
         } else {
-            (self.commands.split().freeze(), state::TREE_LEVEL)
+            self.commands.split().freeze()
         };
         let reply_to = self.register(Slot::Znode { pending, stage });
         let if_not_leader = IfNotLeader::Relay;

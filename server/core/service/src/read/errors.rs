@@ -26,15 +26,14 @@ pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
     Error::new(ErrorCode::Compacted, Certainty::Done, message)
 }
 
-/// Converts to the client's error. A missing history needs `Service::explain_history` afterwards.
+/// Converts to the client's error.
 pub(crate) fn revision_error(error: &RevisionError) -> Error {
     let code = match error {
         RevisionError::Future { .. } => ErrorCode::FutureRevision,
         RevisionError::Compacted { .. } | RevisionError::BeforeWindow { .. } => {
             ErrorCode::Compacted
         }
-        RevisionError::Missing { .. } => ErrorCode::Unavailable,
-        RevisionError::NoHistory => ErrorCode::UpgradePending,
+        RevisionError::Missing { .. } | RevisionError::NoHistory => ErrorCode::Unavailable,
     };
     Error::not_done(code, error.to_string())
 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use protocol::{Certainty, Consistency, Error, ErrorCode};
 use raft::Micros;
 use replica::Availability;
-use state::HISTORY_LEVEL;
+use state::RevisionError;
 use tokio::time::{Instant, sleep};
 
 use crate::api::lease::LeaseOp;
 use crate::api::op::Op;
+use crate::read::revision_error;
 use crate::service::Service;
 
 /// How long a request is retried, before the [extension](Service::extend) for slow disks and links.
@@ -107,48 +108,15 @@ impl Retry {
 }
 
 impl Service {
-    /// Rejects an etcd write or watch with a transient error until this node has history, because no
-    /// watch could see an earlier write. A new cluster's leader enables the history once all members
-    /// are connected.
-    pub fn check_history(&self, op: &Op) -> Result<(), Error> {
-        let is_write = matches!(op, Op::Kv(op) if op.read_consistency().is_none());
-        if is_write || matches!(op, Op::Watch(..)) { self.require_history() } else { Ok(()) }
-    }
-
     /// Waits until this node has history, for as long as a request is retried. If the history does
     /// not begin in time, the watch that needs it reports that.
     pub async fn wait_for_history(&self) {
-        Retry::new(false).run(self, || async { self.require_history() }).await.ok();
-    }
-
-    /// Returns the error for a request that needs the history before it has begun. A write that
-    /// needs the same feature level gets the same error.
-    pub(crate) fn no_history(&self) -> Error {
-        self.replica.signals.missing_level(HISTORY_LEVEL)
-    }
-
-    /// Replaces the error of a read that has found no history. The state alone does not tell
-    /// whether the history is about to begin.
-    pub(crate) fn explain_history(&self, error: Error) -> Error {
-        if error.code == ErrorCode::UpgradePending { self.no_history() } else { error }
-    }
-
-    fn require_history(&self) -> Result<(), Error> {
-        if self.has_history() {
-            return Ok(());
-        }
-        let code = match self.availability() {
-            Availability::Stopping => return Err(Availability::Stopping.error()),
-            Availability::Leaderless => ErrorCode::Unavailable,
-            _ if self.has_leader() => self.no_history().code,
-            Availability::Serving
-            | Availability::Restoring
-            | Availability::Starting
-            | Availability::Behind => ErrorCode::Unavailable,
+        let check = || async {
+            self.has_history()
+                .then_some(())
+                .ok_or_else(|| revision_error(&RevisionError::NoHistory))
         };
-        let message = "this node has no history yet: it is catching up, or a member is not \
-            running or not upgraded";
-        Err(Error::not_done(code, message))
+        Retry::new(false).run(self, check).await.ok();
     }
 
     /// Whether requests that require a leader must fail.

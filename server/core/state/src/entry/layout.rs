@@ -1,7 +1,6 @@
 //! The byte layout of a command. This module encodes a command, and parses the encoding back into
 //! raw fields.
 
-use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
 use protocol::ImportStep;
@@ -134,8 +133,7 @@ pub fn encode_transaction(
     operations
 }
 
-/// Appends the user ID and credential to an encoded command. The user ID requires
-/// [`HISTORY_LEVEL`](crate::HISTORY_LEVEL); see [`strip_credential`] for the credential.
+/// Appends the user ID and credential to an encoded command.
 ///
 /// Requires: `command` is one command from [`encode_command`], and `user` is not 0.
 pub fn set_principal(user: u64, credential: Credential, command: &mut BytesMut) {
@@ -154,21 +152,6 @@ pub fn user_of(command: &[u8]) -> u64 {
     let has_principal = command.get(KIND_OFFSET).is_some_and(|kind| kind & HAS_PRINCIPAL != 0);
     let principal = command.last_chunk::<PRINCIPAL_BYTES>().filter(|_| has_principal);
     principal.and_then(|it| it.first_chunk()).map_or(0, |user| u64::from_le_bytes(*user))
-}
-
-/// Returns the command with its credential cleared. A cluster below
-/// [`CREDENTIAL_LEVEL`](crate::CREDENTIAL_LEVEL) must not have credentials in its log.
-///
-/// Requires: `command` is one valid encoded command.
-pub fn strip_credential(command: &[u8]) -> Cow<'_, [u8]> {
-    const NONE: [u8; 8] = Credential::NONE.0.to_le_bytes();
-    let has_principal = command.get(KIND_OFFSET).is_some_and(|kind| kind & HAS_PRINCIPAL != 0);
-    match command.split_last_chunk() {
-        Some((rest, credential)) if has_principal && *credential != NONE => {
-            [rest, &NONE].concat().into()
-        }
-        _ => command.into(),
-    }
 }
 
 /// The raw fields of an encoded command. Both the encoder and the decoder use this form.

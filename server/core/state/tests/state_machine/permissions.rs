@@ -8,7 +8,7 @@ use state::{
     ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, Denial, EntryBuilder,
     EntryError, Expect, Grant, HISTORY_LEVEL, KEY_BYTES_MAX, LeaseCommand, LockTerms, Origin,
     Outcome, Record, ResourceKind, SESSION_WINDOW, Verb, Verbs, Wait, encode_command,
-    encode_lock_names, set_principal, strip_credential,
+    encode_lock_names, set_principal,
 };
 
 use crate::golden::check;
@@ -197,14 +197,24 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         let needs = [needs, vec![(READ, KEYS, "z")]].concat();
         operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, needs));
     }
-    assert_rows!(operations have [
-        Operation::If { .. }, Operation::Require(_), Operation::Put { .. }, Operation::Delete(_),
-        Operation::Add { .. }, Operation::PutSequential { .. }, Operation::Advance { .. }
-    ] but not [
-        // Reads are not part of the command; `server/core/service/src/access/authorizer/tests.rs` covers
-        // them.
-        Operation::Read(_)
-    ]);
+    // `Operation` is not exhaustive, so the lint takes the compiler's place for a new variant.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    let kind = |(operation, _): &(Operation, _)| match operation {
+        Operation::If { .. } => 0,
+        Operation::Require(_) => 1,
+        Operation::Put { .. } => 2,
+        Operation::Delete(_) => 3,
+        Operation::Add { .. } => 4,
+        Operation::PutSequential { .. } => 5,
+        Operation::Advance { .. } => 6,
+        // Reads are not part of the command, and a numbered put cannot be in an `if`. The tests of
+        // the service and of the APIs cover their permissions.
+        Operation::Read(_) | Operation::PutNumbered { .. } => panic!("{operation:?} has no row"),
+        _ => unreachable!(),
+    };
+    for wanted in 0..=6 {
+        assert!(operations.iter().any(|row| kind(row) == wanted), "no row of kind {wanted}");
+    }
     operations
 }
 
@@ -517,16 +527,12 @@ fn command_is_rejected_once_its_credential_is_revoked() {
 }
 
 #[test]
-fn credential_is_written_only_from_its_feature_level_on() {
+fn credential_is_valid_only_from_its_feature_level_on() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
     let command = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &put("a", "2"));
     assert_eq!(apply(&mut node, &command), Err(EntryError::TooEarly { position: 0 }));
-    assert_eq!(*strip_credential(&command), *signed(user, Origin::NONE, &put("a", "2")));
-    assert!(matches!(apply(&mut node, &strip_credential(&command)), Ok(Outcome::Put { .. })));
-    // A command without a user ID ends with its value, so `strip_credential` must leave its last
-    // bytes alone.
-    let unsigned = signed(0, Origin::NONE, &put("a", "fifteen bytes!!"));
-    assert_eq!(*strip_credential(&unsigned), *unsigned);
+    let without = signed(user, Origin::NONE, &put("a", "2"));
+    assert!(matches!(apply(&mut node, &without), Ok(Outcome::Put { .. })));
 }
 
 #[test]

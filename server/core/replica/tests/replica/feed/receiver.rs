@@ -149,16 +149,6 @@ fn next_request_waits_until_the_last_run_is_durable() {
 }
 
 #[test]
-fn peer_is_not_asked_unless_it_supports_the_feed() {
-    let (mut cluster, leader) = with_gap();
-    let (old, level) = (leader % 3 + 1, FEED_LEVEL - 1);
-    cluster.deliver(old, leader, PeerMessage::Levels { state: level, supported: level });
-    for _ in 0..2 {
-        assert_ne!(answer(&mut cluster, leader, 1, Bytes::new()), old);
-    }
-}
-
-#[test]
 fn invalid_or_oversized_run_is_requested_from_another_peer() {
     let (mut cluster, leader) = with_gap();
     let value = "v".repeat(cluster.node(leader).engine().entry_bytes_max());

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use protocol::MemberChange;
 use replica::{HistoryLimits, MembersRequest};
-use state::{Command, MetadataKind, State};
+use state::{Command, State};
 
 use super::{KEYS, VALUE_BYTES, led_with_history, put_small, replay, with_feed, write};
 use crate::cluster::Cluster;
@@ -89,21 +89,6 @@ fn removed_member_no_longer_extends_the_retention() {
     cluster.crash(3);
     cluster.ask(1, MembersRequest::Change(MemberChange::Remove { node: 3 }));
     cluster.await_state(1, |state| first_revision(state) > 10);
-}
-
-#[test]
-fn leader_applies_its_own_limits_below_the_feature_level() {
-    let (mut cluster, leader) = Cluster::led_with(|settings| {
-        (settings.history, settings.tuning.level_max) = (BRIEF, state::CAPACITY_LEVEL - 1);
-    });
-    cluster.await_state(leader, |state| state.level() == state::CAPACITY_LEVEL - 1);
-    restart_with(&mut cluster, leader % 3 + 1, HistoryLimits::UNLIMITED);
-    put_small(&mut cluster, leader, 10);
-    cluster.await_state(leader, |state| first_revision(state) > 10);
-    assert_eq!(
-        cluster.read(leader, |it| it.metadata().of_kind(MetadataKind::Retention).count()),
-        0
-    );
 }
 
 /// Regression: the leader's own log files decided how much of the feed all members kept.

@@ -4,7 +4,7 @@ use std::sync::mpsc::Receiver;
 
 use replica::peer_message::PeerMessage;
 use replica::{HistoryLimits, Job};
-use state::{Command, FEED_LEVEL, RevisionError, State};
+use state::{Command, RevisionError, State};
 
 use super::{
     bulk_write, compact_window, discard_runs, has_runs, is_history, is_pull, led_with_history,
@@ -99,17 +99,6 @@ fn slow_disk_gets_one_batch_at_a_time() {
     batch();
     cluster.advance(50);
     assert!(jobs.try_recv().is_err());
-}
-
-#[test]
-fn no_run_is_written_below_the_feature_level() {
-    let (mut cluster, leader) = Cluster::led_with(|settings| {
-        (settings.tuning.level_max, settings.tuning.run_changes) = (FEED_LEVEL - 1, 4);
-    });
-    cluster.await_state(leader, |state| state.level() == FEED_LEVEL - 1);
-    put_small(&mut cluster, leader, 100);
-    cluster.advance(50);
-    assert!(!has_runs(&mut cluster, leader));
 }
 
 #[test]

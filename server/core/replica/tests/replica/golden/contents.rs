@@ -20,38 +20,42 @@ pub(crate) struct Contents {
     pub(crate) locks: BTreeMap<String, (Option<u64>, usize)>,
 }
 
+impl Contents {
+    pub(crate) fn read(name: &str) -> Contents {
+        let json = std::fs::read(golden(name, "json")).expect("the set has a manifest");
+        serde_json::from_slice(&json).expect("the manifest is valid")
+    }
+}
+
 /// The data directories that an earlier release wrote, one per node, unpacked from an archive.
 pub(crate) struct Set {
     dir: TempDir,
-    pub(crate) contents: Contents,
 }
 
 impl Set {
     /// Returns `None` if the test must be skipped.
     pub(crate) fn unpack(name: &str) -> Option<Set> {
         ["tar", "xz"].map(Capability::Program).into_iter().all(require).then_some(())?;
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/golden");
-        let file = |extension: &str| golden.join(format!("{name}.{extension}"));
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut tar = Command::new("tar");
-        tar.arg("-xJf").arg(file("tar.xz")).arg("-C").arg(dir.path());
+        tar.arg("-xJf").arg(golden(name, "tar.xz")).arg("-C").arg(dir.path());
         let unpacked = tar.status().expect("`tar` can be run");
         assert!(unpacked.success(), "cannot unpack {name}");
-        let contents = std::fs::read(file("json")).expect("every set has a manifest");
-        Some(Set {
-            dir,
-            contents: serde_json::from_slice(&contents).expect("the manifest is valid"),
-        })
+        Some(Set { dir })
     }
 
     /// Returns the files of each node as (relative path, contents), by node ID.
     pub(crate) fn nodes(&self) -> BTreeMap<u64, Vec<(String, Vec<u8>)>> {
         let id = |path: &PathBuf| path.file_name()?.to_str()?.parse().ok();
-        let nodes = entries(self.dir.path()).into_iter();
-        nodes
-            .map(|path| (id(&path).expect("the directory name is a node ID"), files(&path)))
-            .collect()
+        // Some archives have an encrypted node or backups beside the cluster.
+        let plain = Some(self.dir.path().join("plain")).filter(|path| path.exists());
+        let nodes = entries(plain.as_deref().unwrap_or(self.dir.path())).into_iter();
+        nodes.filter_map(|path| Some((id(&path)?, files(&path)))).collect()
     }
+}
+
+fn golden(name: &str, extension: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../../tests/golden/{name}.{extension}"))
 }
 
 fn files(node: &Path) -> Vec<(String, Vec<u8>)> {

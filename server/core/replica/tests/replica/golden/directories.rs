@@ -30,17 +30,17 @@ fn changed_members_with_history() {
 
 fn check(name: &str) {
     let Some(set) = Set::unpack(name) else { return };
-    let mut nodes = Cluster::of(&set);
+    let (mut nodes, contents) = (Cluster::of(&set), Contents::read(name));
     nodes.start_all();
     let leader = nodes.leader();
     nodes.catch_up();
     for id in nodes.ids() {
-        check_contents(&mut nodes, id, &set.contents);
+        check_contents(&mut nodes, id, &contents);
     }
-    check_lock_handoff(&mut nodes, leader, &set.contents);
+    check_lock_handoff(&mut nodes, leader, &contents);
     let (key, value) = (Bytes::from("new"), Bytes::from(vec![7; 1000]));
     let put = nodes.outcome(leader, Origin::NONE, &Command::Put { key, value });
-    assert_eq!(put, Outcome::Put { revision: set.contents.revision + 1 });
+    assert_eq!(put, Outcome::Put { revision: contents.revision + 1 });
     nodes.catch_up();
 }
 

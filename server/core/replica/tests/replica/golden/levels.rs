@@ -1,16 +1,15 @@
-//! Rolling upgrade and rollback from a release that supports only the first feature level.
+//! Rolling upgrade and rollback from release 0.1.6.
 
 use bytes::Bytes;
 use replica::ReplicaError;
 use replica::peer_message::PeerMessage;
 use replica::simulated::Recorder;
-use state::{Command, FIRST_LEVEL, HISTORY_LEVEL, Origin, Outcome, SUPPORTED_LEVEL, State};
+use state::{Command, LEVEL_MIN, Origin, Outcome, SUPPORTED_LEVEL, State};
 
 use super::contents::Set;
 use crate::cluster::Cluster;
 
-const ARCHIVE: &str = "6152b35/plain";
-const NEXT_LEVEL: u16 = HISTORY_LEVEL;
+const ARCHIVE: &str = "ae369e1f/apis/data";
 
 /// Starts a node as a release that supports feature levels up to `supported`.
 fn start(nodes: &mut Cluster, id: u64, supported: u16) {
@@ -48,41 +47,41 @@ fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
     let Some(set) = Set::unpack(ARCHIVE) else { return };
     let mut nodes = Cluster::of(&set);
     for id in nodes.ids() {
-        start(&mut nodes, id, FIRST_LEVEL);
+        start(&mut nodes, id, LEVEL_MIN);
     }
     put(&mut nodes);
     for upgraded in [1, 2] {
-        restart(&mut nodes, upgraded, NEXT_LEVEL);
+        restart(&mut nodes, upgraded, SUPPORTED_LEVEL);
         put(&mut nodes);
-        assert_eq!(levels(&mut nodes), [FIRST_LEVEL; 3]);
+        assert_eq!(levels(&mut nodes), [LEVEL_MIN; 3]);
     }
     // Stop node 3, so that an upgraded node becomes leader. Only such a leader could raise the
     // feature level too early.
     kill(&mut nodes, 3);
     nodes.leader();
-    start(&mut nodes, 3, FIRST_LEVEL);
+    start(&mut nodes, 3, LEVEL_MIN);
     put(&mut nodes);
     assert_ne!(nodes.leader(), 3);
-    assert_eq!(levels(&mut nodes), [FIRST_LEVEL; 3]);
+    assert_eq!(levels(&mut nodes), [LEVEL_MIN; 3]);
     // No data in a newer format has been written, so a node can roll back to the old release.
-    restart(&mut nodes, 1, FIRST_LEVEL);
+    restart(&mut nodes, 1, LEVEL_MIN);
     put(&mut nodes);
-    restart(&mut nodes, 3, NEXT_LEVEL);
+    restart(&mut nodes, 3, SUPPORTED_LEVEL);
     put(&mut nodes);
-    assert_eq!(levels(&mut nodes), [FIRST_LEVEL; 3]);
-    restart(&mut nodes, 1, NEXT_LEVEL);
-    nodes.run_until(|nodes| (levels(nodes) == [NEXT_LEVEL; 3]).then_some(()));
+    assert_eq!(levels(&mut nodes), [LEVEL_MIN; 3]);
+    restart(&mut nodes, 1, SUPPORTED_LEVEL);
+    nodes.run_until(|nodes| (levels(nodes) == [SUPPORTED_LEVEL; 3]).then_some(()));
     put(&mut nodes);
 
-    restart(&mut nodes, 2, FIRST_LEVEL);
+    restart(&mut nodes, 2, LEVEL_MIN);
     let refused = nodes.error_within(10_000).expect("node 2 exits");
     assert!(matches!(refused, ReplicaError::Level { .. }));
     assert!(refused.to_string().contains("start this node with the release"), "{refused}");
     kill(&mut nodes, 2);
     put(&mut nodes);
-    start(&mut nodes, 2, NEXT_LEVEL);
+    start(&mut nodes, 2, SUPPORTED_LEVEL);
     put(&mut nodes);
-    assert_eq!(levels(&mut nodes), [NEXT_LEVEL; 3]);
+    assert_eq!(levels(&mut nodes), [SUPPORTED_LEVEL; 3]);
 }
 
 /// A node exits when a peer reports a cluster feature level that the node does not support. This

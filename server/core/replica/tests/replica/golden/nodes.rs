@@ -1,7 +1,9 @@
 //! Runs the test cluster on the data directories of an earlier release.
 
+use std::path::Path;
+
 use bytes::Bytes;
-use replica::Answer;
+use replica::{Answer, HistoryLimits};
 use state::{Command, Origin, Outcome, ValueRef};
 
 use super::contents::Set;
@@ -14,8 +16,12 @@ impl Cluster {
         let mut cluster = Cluster::stopped(nodes.keys().copied());
         cluster.settings.checkpoint_interval_bytes = 1 << 20;
         cluster.settings.entry_bytes_max = None;
+        cluster.settings.history = HistoryLimits::UNLIMITED;
         for (id, files) in nodes {
             for (path, bytes) in &files {
+                if Path::new(path).extension().is_some_and(|extension| extension == "seg") {
+                    cluster.settings.engine.slot_bytes = bytes.len() as u64;
+                }
                 cluster.disk(id).write_file(path, bytes);
             }
         }
