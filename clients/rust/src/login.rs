@@ -15,9 +15,6 @@ pub const SECRET_BYTES_MAX: u64 = 2_048;
 const TOKEN_BYTES_MAX: u64 = 32 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Converts two bytes to a UTF-16 code unit.
-type ByteOrder = fn([u8; 2]) -> u16;
-
 /// Reads a password or token from the first line of a file. See [`secret_of`] for the encodings.
 ///
 /// Fails if the file cannot be read, or if the line is empty or has an unsupported encoding.
@@ -29,7 +26,7 @@ pub fn secret_in(file: &Path) -> io::Result<String> {
 
 /// Reads a password or token from the first line of `source`, and consumes nothing after it.
 ///
-/// The line is UTF-8, or UTF-16 as Windows PowerShell writes it, with or without a byte-order mark.
+/// The line is UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
 /// At most 2,048 bytes are read; [`token_of`] reads longer tokens.
 pub fn secret_of(source: impl BufRead) -> io::Result<String> {
     first_line(source.take(SECRET_BYTES_MAX))
@@ -44,10 +41,19 @@ pub fn token_of(source: impl BufRead) -> io::Result<String> {
 fn first_line(mut source: impl BufRead) -> io::Result<String> {
     let mut bytes = Vec::new();
     source.read_until(b'\n', &mut bytes)?;
-    let line = match utf16_order(&bytes) {
-        Some(order) => finish_utf16_line(bytes, &mut source, order)?,
-        None => String::from_utf8(bytes).map_err(|_| wrong_encoding())?,
+    let line = match bytes[..] {
+        [0xFF, 0xFE, ..] => String::from_utf16le(&finish_line(bytes, source, *b"\n\0")?).ok(),
+        [0xFE, 0xFF, ..] => String::from_utf16be(&finish_line(bytes, source, *b"\0\n")?).ok(),
+        // A UTF-8 mark settles the encoding, so that a password may contain zero bytes.
+        [0xEF, 0xBB, 0xBF, ..] => String::from_utf8(bytes).ok(),
+        _ if bytes.contains(&0) => {
+            return Err(wrong_encoding("has zero bytes, like UTF-16 without a byte order mark"));
+        }
+        _ => String::from_utf8(bytes).ok(),
     };
+    // The mark of UTF-32LE is that of UTF-16LE, followed by a zero code unit.
+    let line = (line.filter(|line| !line.starts_with("\u{feff}\0")))
+        .ok_or_else(|| wrong_encoding("is neither UTF-8 nor UTF-16"))?;
     let secret = line.trim_end_matches(['\r', '\n']).trim_start_matches('\u{feff}');
     if secret.is_empty() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "its first line is empty"));
@@ -55,43 +61,22 @@ fn first_line(mut source: impl BufRead) -> io::Result<String> {
     Ok(secret.to_owned())
 }
 
-/// Returns the byte order if `start` looks like UTF-16. UTF-16 is recognized by a byte-order mark,
-/// or by the zero byte in a leading Latin-1 character.
-#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
-fn utf16_order(start: &[u8]) -> Option<ByteOrder> {
-    match start {
-        [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..] => Some(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] | [0, 1..=0xFF, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    }
-}
-
-/// Reads the rest of a UTF-16 line from `source`, and decodes the whole line. `bytes` holds the
-/// input up to the first 0x0A byte. That byte is only half of a code unit, so it need not be the
-/// line feed.
-fn finish_utf16_line(
+/// Reads the rest of a UTF-16 line from `source`. `bytes` holds the input up to the first 0x0A
+/// byte. That byte is only half of a code unit, so it need not be the line feed.
+fn finish_line(
     mut bytes: Vec<u8>,
-    source: &mut impl BufRead,
-    order: ByteOrder,
-) -> io::Result<String> {
-    let is_complete = |bytes: &[u8]| match bytes.as_chunks() {
-        ([.., last], []) => order(*last) == u16::from(b'\n'),
-        _ => false,
-    };
+    mut source: impl Read,
+    line_feed: [u8; 2],
+) -> io::Result<Vec<u8>> {
+    let is_complete = |bytes: &[u8]| bytes.len().is_multiple_of(2) && bytes.ends_with(&line_feed);
     while !is_complete(&bytes) && source.by_ref().take(1).read_to_end(&mut bytes)? > 0 {}
-    let (pairs, rest) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(order).collect();
-    // Reject an odd number of bytes. Also reject zero code units, which indicate UTF-32.
-    if !rest.is_empty() || units.contains(&0) {
-        return Err(wrong_encoding());
-    }
-    String::from_utf16(&units).map_err(|_| wrong_encoding())
+    Ok(bytes)
 }
 
 /// Returns the error for an unsupported encoding. The message does not quote the file's content,
 /// which is a secret.
-fn wrong_encoding() -> io::Error {
-    let message = "its first line is neither UTF-8 nor UTF-16; save the file as UTF-8";
+fn wrong_encoding(problem: &str) -> io::Error {
+    let message = format!("its first line {problem}; save the file as UTF-8");
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
@@ -126,8 +111,7 @@ impl ReloadableLogin {
 mod tests {
     use super::*;
 
-    /// Regression: UTF-16 was rejected if it had a byte-order mark, and was read with its zero
-    /// bytes if it had none.
+    /// Regression: UTF-16 was rejected if it had a byte order mark.
     #[test]
     #[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
     fn secret_is_the_same_in_every_encoding_and_the_next_line_is_not_consumed() {
@@ -139,8 +123,9 @@ mod tests {
         // The characters U+010A and U+0A05 contain the line feed byte 0x0A in UTF-16, and must not
         // end the line.
         let secret = "s\u{10a}\u{a05}\u{100} \u{1f511} ";
-        for encode in encodings {
-            for mark in ["", "\u{feff}"] {
+        for (index, encode) in encodings.into_iter().enumerate() {
+            // Only UTF-8 may lack the mark.
+            for mark in ["", "\u{feff}"].into_iter().skip(index.min(1)) {
                 for (end, rest) in [("", ""), ("\n", "next\n"), ("\r\n", "next")] {
                     let bytes = encode(&[mark, secret, end, rest].concat());
                     let mut source = &bytes[..];
@@ -159,10 +144,18 @@ mod tests {
         }
     }
 
-    /// An earlier release included the zero bytes of a UTF-16 file in the stored password. The user
-    /// can still log in with such a password by starting the file with a UTF-8 byte-order mark.
+    /// Regression: UTF-16 without a byte order mark was read with its zero bytes.
     #[test]
-    fn utf8_byte_order_mark_turns_utf16_detection_off() {
+    fn utf16_without_a_byte_order_mark_is_rejected_with_the_cause() {
+        for bytes in [b"a\0b\0\n\0", b"\0a\0b\0\n"] {
+            let error = secret_of(&bytes[..]).unwrap_err().to_string();
+            assert!(error.contains("UTF-16 without a byte order mark"), "{error}");
+        }
+    }
+
+    /// A stored password may contain the zero bytes of a UTF-16 file.
+    #[test]
+    fn utf8_byte_order_mark_allows_zero_bytes() {
         assert_eq!(secret_of(&b"\xEF\xBB\xBFa\0b\0\n\0"[..]).unwrap(), "a\0b\0");
     }
 
