@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use super::perf::stdout_of;
 
-/// The functions through which Rust's `alloc`, `alloc_zeroed` and `realloc` enter mimalloc. Earlier
-/// releases have only some of them.
+/// The functions through which Rust's `alloc`, `alloc_zeroed` and `realloc` enter mimalloc. A build
+/// may have only some of them.
 const FUNCTIONS: [&str; 8] = [
     "mi_wmalloc_small",
     "mi_malloc",
