@@ -173,7 +173,7 @@ fn make_certificates(sandbox: &mut Sandbox, layout: &Layout) -> Result<([String;
     let address = |id| layout.address(id, Port::Client).ip().to_string();
     let hosts: Vec<String> = layout.ids().into_iter().map(address).collect();
     let dir = sandbox.dir().to_owned();
-    for words in ["authority", &format!("node {}", hosts.join(" ")), "user admin"] {
+    for words in ["ca", &format!("node {}", hosts.join(" ")), "user admin"] {
         let mut command = Command::new(layout.program());
         command.arg("cert").args(words.split(' ')).arg("--dir").arg(&dir);
         sandbox.run(&mut command, Duration::ZERO)?;
