@@ -1,9 +1,6 @@
-//! The messages that backups and imports need, since protocol version 5: storing keys with given
-//! revisions, and access to the leases of the etcd API. Version 6 adds storing znodes, version 7
-//! leader priorities, and version 8 quotas and the list of clients.
-//!
-//! These messages are separate enums, because adding a variant to [`Request`](crate::Request) or
-//! [`Response`](crate::Response) would break programs that match on them.
+//! The messages of backup, import and administration tools: keys and znodes with given revisions,
+//! the leases of the etcd API, leader priorities, quotas and the list of clients.
+
 #![deny(clippy::indexing_slicing)]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -172,25 +169,6 @@ pub enum ImportChange<B = Bytes> {
 }
 
 impl BulkRequest {
-    /// The protocol version that introduced the first of these requests.
-    pub const SINCE: u16 = 5;
-
-    /// Returns the protocol version that introduced this request.
-    pub fn since(&self) -> u16 {
-        match self {
-            BulkRequest::Import(_)
-            | BulkRequest::GrantLease { .. }
-            | BulkRequest::RevokeLease { .. }
-            | BulkRequest::Leases { .. } => BulkRequest::SINCE,
-            BulkRequest::ImportTree { .. } => 6,
-            BulkRequest::SetPriority { .. } => 7,
-            BulkRequest::SetQuota(_)
-            | BulkRequest::RemoveQuota(_)
-            | BulkRequest::Quotas
-            | BulkRequest::Clients { .. } => 8,
-        }
-    }
-
     /// Returns whether frames of type `kind` are decoded by [`BulkRequest::decode`].
     pub const fn has_kind(kind: u8) -> bool {
         matches!(

@@ -1,4 +1,4 @@
-//! The load that clients put on a node, since protocol version 8.
+//! The load that clients put on a node.
 #![deny(clippy::indexing_slicing)]
 
 use bytes::{BufMut, BytesMut};

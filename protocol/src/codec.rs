@@ -57,6 +57,9 @@ pub enum DecodeError {
         /// The maximum nesting depth.
         max: u32,
     },
+    /// A frame of type [`APPEND`](crate::kind::APPEND) has no numbered put.
+    #[error("a request of type `Append` needs at least one numbered put")]
+    NoNumberedPut,
     /// The first message on a connection is not a Hello.
     #[error("the first message must be Hello (type 0x01), not type {kind:#04x}")]
     NotHello {

@@ -56,7 +56,7 @@ pub enum IfNotLeader {
     /// Reject the request with a leader hint.
     #[default]
     Refuse,
-    /// Forward the request to the leader and return its response. Requires protocol version 3.
+    /// Forward the request to the leader and return its response.
     Relay,
 }
 
@@ -210,9 +210,6 @@ pub struct SkippedFrame {
     /// The number of body bytes that have not arrived yet.
     left: usize,
 }
-
-/// The former name of [`SkippedFrame`], kept for compatibility.
-pub use self::SkippedFrame as Passing;
 
 impl SkippedFrame {
     /// Removes a frame header from the front of `buf`. Returns `Ok(None)` if the header is

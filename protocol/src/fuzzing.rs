@@ -7,9 +7,9 @@ use bytes::BytesMut;
 use crate::frame::{self, Frame};
 use crate::kind;
 use crate::{
-    Append, Batch, BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX,
-    Hello, Limits, LogRequest, LogResponse, Request, Response, StreamRequest, StreamResponse,
-    Welcome, merge_batches,
+    Batch, BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello,
+    Limits, LogRequest, LogResponse, Request, Response, StreamRequest, StreamResponse, Welcome,
+    merge_batches,
 };
 
 /// Decodes `data` as every message type, and asserts that decoded messages survive a round trip.
@@ -94,13 +94,6 @@ fn decode_as_every_type(frame: &Frame) {
     }
     if kind == kind::EVENTS {
         assert_eq!(decode_batch(frame), Response::decode(kind, frame.body.clone()));
-    }
-    if kind == kind::APPEND
-        && let Ok(append) = Append::decode(frame.body.clone())
-    {
-        let result = append.validate(&Limits::default());
-        assert!(result.is_ok() || result.is_err_and(|error| !error.message.is_empty()));
-        round_trip(frame, |id, out| append.encode_for(frame::IfNotLeader::Refuse, id, out));
     }
     if let Ok(request) = BulkRequest::decode(kind, frame.body.clone()) {
         assert!(BulkRequest::has_kind(kind) && request.kind() == kind);

@@ -1,5 +1,5 @@
 //! The `Hello` and `Welcome` messages that open a connection. Their fixed fields are the same in
-//! every protocol version. Since version 2, new fields follow them as extensions.
+//! every protocol version. New fields follow them as extensions.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -50,19 +50,31 @@ impl Hello {
         }
     }
 
+    /// Returns the highest protocol version that both the client and this crate support. Fails with
+    /// [`ErrorCode::UnsupportedVersion`].
+    pub fn common_version(&self) -> Result<u16, Error> {
+        let (min, max) = (self.version_min, self.version_max);
+        let version = max.min(PROTOCOL_VERSION);
+        if version >= min.max(PROTOCOL_VERSION_MIN) {
+            return Ok(version);
+        }
+        let advice = if max < PROTOCOL_VERSION_MIN {
+            "upgrade the client to release 0.1.6 or later"
+        } else {
+            "upgrade the server, or use a client of its release"
+        };
+        let message = format!(
+            "the client speaks protocol versions {min} to {max}, but this server speaks \
+             {PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION}; {advice}"
+        );
+        Err(Error::not_done(ErrorCode::UnsupportedVersion, message))
+    }
+
     /// Negotiates the protocol version for a server in cluster `cluster_id`, and returns the
     /// highest common version. Fails with [`ErrorCode::UnsupportedVersion`] or
     /// [`ErrorCode::WrongCluster`].
     pub fn accept(&self, cluster_id: u128) -> Result<u16, Error> {
-        let version = self.version_max.min(PROTOCOL_VERSION);
-        if version < self.version_min.max(PROTOCOL_VERSION_MIN) {
-            let (min, max) = (self.version_min, self.version_max);
-            let message = format!(
-                "the client speaks protocol versions {min} to {max}, but this server speaks \
-                 {PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION}; use a client of this server's release"
-            );
-            return Err(Error::not_done(ErrorCode::UnsupportedVersion, message));
-        }
+        let version = self.common_version()?;
         match self.cluster_id {
             Some(wanted) if wanted != cluster_id => {
                 let message = format!(

@@ -32,7 +32,7 @@ pub const JUMP_AHEAD: u8 = 0x15;
 pub const TRANSACTION: u8 = 0x16;
 /// Stores the revision up to which a named consumer of the change feed has processed changes.
 pub const KEEP_PLACE: u8 = 0x17;
-/// Runs an atomic transaction that appends records.
+/// Runs an atomic transaction that puts numbered keys.
 pub const APPEND: u8 = 0x18;
 /// Reads a key.
 pub const GET: u8 = 0x20;

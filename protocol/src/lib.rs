@@ -29,7 +29,6 @@
 
 #![forbid(unsafe_code)]
 
-mod append;
 mod bulk;
 mod client_load;
 mod codec;
@@ -58,7 +57,6 @@ mod transaction;
 mod validate;
 mod watch;
 
-pub use append::{Append, position_digits, record_key, record_position};
 pub use bulk::{
     BulkRequest, BulkResponse, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep,
     LEASE_PAGE_MAX, LeaseStatus,
@@ -101,22 +99,14 @@ pub use response::{ConsumerOffset, KeyChange, LockHolder, Response, Stat, encode
 pub use scan::{Filter, Order, Scan};
 pub use status::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 pub use stream::{StreamRequest, StreamResponse};
-pub use transaction::{Condition, Operation, OperationResult, Property, Relation, Subject, Tally};
+pub use transaction::{
+    Condition, Operation, OperationResult, Property, Relation, Subject, Tally, key_number,
+    numbered_key, position_digits,
+};
 pub use watch::{ChangePosition, Event, EventBatch, EventKind, Watch};
-
-/// The former name of [`Expiry`], kept for compatibility.
-pub use lifetime::Expiry as End;
-/// The former name of [`Lifetime`], kept for compatibility.
-pub use lifetime::Lifetime as Life;
-/// The former name of [`ConsumerOffset`], kept for compatibility.
-pub use response::ConsumerOffset as ReaderPlace;
-/// The former name of [`Stat`], kept for compatibility.
-pub use response::Stat as Figure;
-/// The former name of [`ChangePosition`], kept for compatibility.
-pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
 pub const PROTOCOL_VERSION: u16 = 11;
 
 /// The oldest protocol version that this crate supports.
-pub const PROTOCOL_VERSION_MIN: u16 = 1;
+pub const PROTOCOL_VERSION_MIN: u16 = 10;

@@ -12,8 +12,7 @@ pub const VALUE_BYTES_MAX_DEFAULT: usize = 1024 * 1024;
 /// The maximum length of a client name or session label, in bytes.
 pub const LABEL_BYTES_MAX: usize = 255;
 
-/// The maximum size of the body of the server's handshake response, in bytes. Before release 0.1.6,
-/// servers also limit the client's handshake message to this size.
+/// The maximum size of the body of the server's handshake response, in bytes.
 pub const HANDSHAKE_BODY_BYTES_MAX: u32 = 4 * 1024;
 
 /// The maximum size of the body of the client's handshake message, in bytes. It has room for a JWT
@@ -58,8 +57,8 @@ pub const TRANSACTION_RANGE_VALUES_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum size of the value of a [sequential key](crate::Operation::PutSequential), in bytes.
 pub const SEQUENTIAL_VALUE_BYTES_MAX: u32 = 64;
-/// The number of digits that follow the prefix of a sequential key: a key whose name the server
-/// completes with an increasing number.
+/// The number of digits that follow the prefix of a sequential or numbered key: a key whose name
+/// the server completes with an increasing number.
 pub const SEQUENTIAL_DIGITS: usize = 20;
 
 /// The minimum session TTL, in milliseconds.

@@ -1,8 +1,5 @@
-//! Logs, since protocol version 10: named sequences of messages that are stored in [batches](Batch).
-//!
-//! The requests and responses are types of their own, because adding a variant to
-//! [`Request`](crate::Request) or [`Response`](crate::Response) would break programs that match on
-//! them.
+//! Logs: named sequences of messages that are stored in [batches](Batch).
+
 #![deny(clippy::indexing_slicing)]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,7 +11,7 @@ use crate::kind;
 use crate::limits::Limits;
 use crate::range::KeyRange;
 use crate::request::Origin;
-use crate::transaction::{self, Operation};
+use crate::transaction::{self, Numbering, Operation};
 use crate::validate::{check_length, check_read_range, require};
 
 mod action;
@@ -119,7 +116,8 @@ impl LogRequest {
     pub fn since(&self) -> u16 {
         match self {
             LogRequest::Write(write) => {
-                write.log_operations.iter().map(|it| it.action.since()).fold(10, u16::max)
+                let actions = write.log_operations.iter().map(|it| it.action.since());
+                actions.chain(write.operations.iter().map(Operation::since)).fold(10, u16::max)
             }
             LogRequest::Read(LogRead { consumer: None, .. }) | LogRequest::List(_) => 10,
             LogRequest::Read(_) | LogRequest::Producers { .. } | LogRequest::Preview { .. } => 11,
@@ -149,7 +147,7 @@ impl LogRequest {
         let request = match kind {
             kind::LOG_WRITE => LogRequest::Write(LogWrite {
                 origin: Origin::read(&mut reader)?,
-                operations: Operation::read_list(&mut reader, 0)?,
+                operations: Operation::read_list(&mut reader, Numbering::Sequential, 0)?,
                 log_operations: reader.list("log operations", LogOperation::read)?,
             }),
             kind::LOG_READ | kind::LOG_CONSUME => LogRequest::Read(LogRead {
@@ -184,7 +182,7 @@ impl LogRequest {
         frame::encode_request(self.kind(), if_not_leader, request_id, out, |out| match self {
             LogRequest::Write(LogWrite { origin, operations, log_operations }) => {
                 origin.encode_body(out);
-                put_list(out, operations, |out, operation| operation.encode_body(out));
+                Operation::encode_list(out, operations, Numbering::Sequential);
                 put_list(out, log_operations, |out, operation| operation.encode_body(out));
             }
             LogRequest::Read(LogRead { log, id, start, wait, consumer }) => {
@@ -255,10 +253,14 @@ impl LogWrite {
         for operation in &self.operations {
             let is_allowed = !matches!(
                 operation,
-                Operation::If { .. } | Operation::Read(_) | Operation::PutSequential { .. }
+                Operation::If { .. }
+                    | Operation::Read(_)
+                    | Operation::PutSequential { .. }
+                    | Operation::PutNumbered { .. }
             );
             require(is_allowed, || {
-                "a write of a log cannot have an `if`, a read or a sequential put".to_owned()
+                "a write of a log cannot have an `if`, a read, or a sequential or numbered put"
+                    .to_owned()
             })?;
             operation.validate(limits)?;
         }

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn login_extension_round_trips_and_older_decoders_skip_it() {
+    fn login_extension_round_trips_and_hello_decodes_without_it() {
         let hello = Hello::new("test");
         let (user, password) = ("alice".to_owned(), "sésame".to_owned());
         for login in [Login::Password { user, password }, Login::Token("abc".to_owned())] {

@@ -1,4 +1,4 @@
-//! Quotas, which limit the keys and bytes under a key prefix or a znode, since protocol version 8.
+//! Quotas, which limit the keys and bytes under a key prefix or a znode.
 #![deny(clippy::indexing_slicing)]
 
 use std::fmt;

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
 
 /// The start of the range of an empty prefix points here. That distinguishes the range from
-/// [`KeyRange::all`] without a further field, which would break programs that write the fields.
+/// [`KeyRange::all`] without a private field, which would rule out struct literals.
 static EMPTY_PREFIX: [u8; 1] = [0];
 
 /// The keys with `start <= key < end`, in byte order.

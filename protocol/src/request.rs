@@ -14,10 +14,10 @@ use crate::lock::{self, LockMode};
 use crate::members::MemberChange;
 use crate::range::KeyRange;
 use crate::scan::Scan;
-use crate::transaction::{self, Operation};
+use crate::transaction::{self, Numbering, Operation};
 use crate::validate::{check_deleted_range, check_key, check_length, check_read_range, require};
 use crate::watch::Watch;
-use crate::{IfNotLeader, frame, kind};
+use crate::{IfNotLeader, PROTOCOL_VERSION_MIN, frame, kind};
 
 /// The session and sequence number of a write, which the server uses to deduplicate retries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -56,6 +56,7 @@ pub enum Wait {
 
 /// A client request, sent after the handshake.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum Request {
     /// Checks that the receiving node is alive. Returns [`Response::Pong`](crate::Response::Pong).
     Ping,
@@ -241,7 +242,7 @@ pub enum Request {
         wait: Wait,
     },
     /// Releases a lock that the session holds, and all locks granted with the same token. Without a
-    /// session, revokes the lock from any holder, which requires protocol version 3.
+    /// session, revokes the lock from any holder.
     LockRelease {
         /// The session and sequence number of the request.
         origin: Origin,
@@ -319,8 +320,7 @@ impl Request {
     }
 
     /// Appends this request to `out` as a complete frame. `if_not_leader` tells a node that is not
-    /// the leader whether to reject the request or forward it. Forwarding requires protocol version
-    /// 3.
+    /// the leader whether to reject the request or forward it.
     pub fn encode_for(&self, if_not_leader: IfNotLeader, request_id: u64, out: &mut BytesMut) {
         let write_body = |out: &mut BytesMut| self.encode_body(out);
         frame::encode_request(self.kind(), if_not_leader, request_id, out, write_body);
@@ -338,7 +338,10 @@ impl Request {
             Request::Delete { .. } => kind::DELETE,
             Request::DeleteRange { .. } => kind::DELETE_RANGE,
             Request::CompareAndSet { .. } => kind::COMPARE_AND_SET,
-            Request::Transaction { .. } => kind::TRANSACTION,
+            Request::Transaction { operations, .. } => match Numbering::of(operations) {
+                Numbering::Sequential => kind::TRANSACTION,
+                Numbering::Numbered => kind::APPEND,
+            },
             Request::Get { .. } => kind::GET,
             Request::Range { .. } => kind::RANGE,
             Request::Figures => kind::FIGURES,
@@ -363,26 +366,13 @@ impl Request {
         }
     }
 
-    /// Returns the protocol version that introduced this request. It must not be sent on a
+    /// Returns the lowest protocol version that has this request. It must not be sent on a
     /// connection with an older version.
     pub fn since(&self) -> u16 {
-        match self.kind() {
-            kind::FIGURES
-            | kind::COMPACT
-            | kind::TRANSACTION
-            | kind::JUMP_AHEAD
-            | kind::GET_AT
-            | kind::SCAN
-            | kind::COUNT
-            | kind::HISTORY
-            | kind::WATCH
-            | kind::KEEP_PLACE
-            | kind::READERS
-            | kind::LOCK_CLAIM
-            | kind::LOCKS => 3,
-            kind::SURVEY => 11,
-            _ => 1,
+        if let Request::Transaction { operations, .. } = self {
+            return operations.iter().map(Operation::since).fold(PROTOCOL_VERSION_MIN, u16::max);
         }
+        if matches!(self, Request::Survey) { 11 } else { PROTOCOL_VERSION_MIN }
     }
 
     /// Returns the session and sequence number of a put, delete, compare-and-set, transaction, lock
@@ -577,7 +567,7 @@ impl Request {
             }
             Request::Transaction { origin, operations } => {
                 origin.encode_body(out);
-                put_list(out, operations, |out, operation| operation.encode_body(out));
+                Operation::encode_list(out, operations, Numbering::of(operations));
             }
             Request::Get { consistency, key } => encode_get_body(*consistency, key, out),
             Request::Compact { revision: number } | Request::JumpAhead { number } => {
@@ -684,8 +674,16 @@ impl Request {
             }),
             kind::TRANSACTION => Ok(Request::Transaction {
                 origin: Origin::read(reader)?,
-                operations: Operation::read_list(reader, 0)?,
+                operations: Operation::read_list(reader, Numbering::Sequential, 0)?,
             }),
+            kind::APPEND => {
+                let origin = Origin::read(reader)?;
+                let operations = Operation::read_list(reader, Numbering::Numbered, 0)?;
+                match Numbering::of(&operations) {
+                    Numbering::Numbered => Ok(Request::Transaction { origin, operations }),
+                    Numbering::Sequential => Err(DecodeError::NoNumberedPut),
+                }
+            }
             kind::GET => Ok(Request::Get {
                 consistency: Consistency::read(reader)?,
                 key: reader.bytes("key")?,

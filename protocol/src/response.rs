@@ -54,6 +54,7 @@ pub struct ConsumerOffset {
 /// A server response. In each variant, `revision` is the store revision that a write created or
 /// that a read observed.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Response {
     /// The node is alive.
     Pong,

@@ -1,7 +1,5 @@
-//! Watch streams, since protocol version 4.
-//!
-//! The stream messages are separate enums, because adding a variant to [`Request`](crate::Request)
-//! or [`Response`](crate::Response) would break programs that match on them.
+//! Watch streams.
+
 #![deny(clippy::indexing_slicing)]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -46,9 +44,6 @@ pub enum StreamResponse {
 }
 
 impl StreamRequest {
-    /// The protocol version that introduced watch streams.
-    pub const SINCE: u16 = 4;
-
     /// Returns whether frames of type `kind` are decoded by [`StreamRequest::decode`].
     pub const fn has_kind(kind: u8) -> bool {
         matches!(kind, kind::WATCH_OPEN | kind::WATCH_CANCEL | kind::WATCH_PROGRESS)

@@ -4,6 +4,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::PROTOCOL_VERSION_MIN;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::error::{Error, ErrorCode};
 use crate::item::{Item, RangeItem};
@@ -16,16 +17,25 @@ use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::validate::{check_deleted_range, check_key, check_length, check_read_range, require};
 
+mod numbered;
 mod written;
+
+pub(crate) use numbered::Numbering;
+pub use numbered::{key_number, numbered_key, position_digits};
 
 /// The fixed overhead of one operation, in bytes. It counts towards the transaction size limit, in
 /// addition to the operation's keys and values.
-pub(crate) const OPERATION_BYTES: usize = 48;
+const OPERATION_BYTES: usize = 48;
+
+/// The tag of a put that its frame cannot express. A server refuses it, and so never runs the other
+/// kind of put instead.
+const INVALID_TAG: u8 = 0xff;
 
 const TOO_DEEP: DecodeError = DecodeError::TooDeep { max: TRANSACTION_BRANCHES_MAX };
 
 /// One operation of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum Operation {
     /// Runs one of two branches. The conditions are evaluated against the state before the
     /// transaction, so they must not name a key that an earlier operation may write. Such a
@@ -63,12 +73,24 @@ pub enum Operation {
     /// Creates a sequential key: the prefix followed by a number of [`SEQUENTIAL_DIGITS`] digits.
     /// The number is greater than that of every sequential key from an earlier transaction. A
     /// transaction can create one such key per prefix.
-    ///
-    /// In an [`Append`](crate::Append), the operation creates a record, which has neither limit.
     PutSequential {
         /// The part of the key before the number.
         prefix: Bytes,
         /// The value; at most [`SEQUENTIAL_VALUE_BYTES_MAX`] bytes.
+        value: Bytes,
+        /// The key's lifetime, starting from this write.
+        life: Lifetime,
+    },
+    /// Creates a numbered key: the prefix followed by a number of [`SEQUENTIAL_DIGITS`] digits.
+    /// Numbers rise in commit order, and are consecutive within one transaction.
+    ///
+    /// Unlike a sequential key, its value may have the full size, and a transaction can create
+    /// several keys per prefix. That transaction cannot have an [`Operation::If`] or an
+    /// [`Operation::PutSequential`].
+    PutNumbered {
+        /// The part of the key before the number.
+        prefix: Bytes,
+        /// The value to store.
         value: Bytes,
         /// The key's lifetime, starting from this write.
         life: Lifetime,
@@ -185,6 +207,7 @@ pub enum Property {
 
 /// The result of one operation of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
 pub enum OperationResult {
     /// The operation succeeded and returns no data.
     Done,
@@ -199,8 +222,8 @@ pub enum OperationResult {
     Deleted(u64),
     /// The counter's new value.
     Added(i64),
-    /// The key that an `Operation::PutSequential` created: its prefix followed by an increasing
-    /// number.
+    /// The key that an [`Operation::PutSequential`] or [`Operation::PutNumbered`] created: its
+    /// prefix followed by an increasing number.
     Created(Bytes),
     /// The result of an [`Operation::Read`].
     Read {
@@ -494,6 +517,15 @@ impl Operation {
         Operation::PutSequential { prefix: prefix.into(), value: value.into(), life }
     }
 
+    /// Creates a numbered key, whose value may have the full size. See [`Operation::PutNumbered`].
+    pub fn put_numbered(
+        life: Lifetime,
+        prefix: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Operation {
+        Operation::PutNumbered { prefix: prefix.into(), value: value.into(), life }
+    }
+
     /// Stores `token` in the key `register`, or aborts the transaction if that key already holds a
     /// higher fencing token.
     pub fn advance(register: impl Into<Bytes>, token: u64) -> Operation {
@@ -509,27 +541,34 @@ impl Operation {
             Operation::Put { .. }
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
+            | Operation::PutNumbered { .. }
             | Operation::Advance { .. } => true,
             Operation::Require(_) | Operation::Delete(_) | Operation::Read(_) => false,
         }
     }
 
     /// Returns the protocol version that the operation needs, including its nested operations.
-    pub fn since(&self) -> u16 {
-        let of_condition =
-            |it: &Condition| if matches!(it, Condition::Counter { .. }) { 11 } else { 3 };
+    pub(crate) fn since(&self) -> u16 {
+        let of_condition = |it: &Condition| {
+            if matches!(it, Condition::Counter { .. }) { 11 } else { PROTOCOL_VERSION_MIN }
+        };
         match self {
             Operation::If { conditions, then, otherwise } => {
                 let nested = then.iter().chain(otherwise).map(Operation::since);
-                conditions.iter().map(of_condition).chain(nested).fold(3, u16::max)
+                conditions
+                    .iter()
+                    .map(of_condition)
+                    .chain(nested)
+                    .fold(PROTOCOL_VERSION_MIN, u16::max)
             }
             Operation::Require(condition) => of_condition(condition),
             Operation::Put { .. }
             | Operation::Delete(_)
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
+            | Operation::PutNumbered { .. }
             | Operation::Advance { .. }
-            | Operation::Read(_) => 3,
+            | Operation::Read(_) => PROTOCOL_VERSION_MIN,
         }
     }
 
@@ -558,6 +597,11 @@ impl Operation {
                 check_length(what, value.len(), SEQUENTIAL_VALUE_BYTES_MAX)?;
                 life.validate()
             }
+            Operation::PutNumbered { prefix, life, .. } => {
+                let key_bytes = prefix.len() + SEQUENTIAL_DIGITS;
+                check_length("a numbered key", key_bytes, limits.key_bytes_max)?;
+                life.validate()
+            }
             Operation::Delete(range) => {
                 check_deleted_range(range, limits.key_bytes_max.saturating_add(1))
             }
@@ -571,13 +615,17 @@ impl Operation {
         }
     }
 
-    pub(crate) fn encode_body(&self, out: &mut BytesMut) {
+    pub(crate) fn encode_list(out: &mut BytesMut, operations: &[Operation], numbering: Numbering) {
+        put_list(out, operations, |out, operation| operation.encode_body(out, numbering));
+    }
+
+    fn encode_body(&self, out: &mut BytesMut, numbering: Numbering) {
         match self {
             Operation::If { conditions, then, otherwise } => {
                 out.put_u8(0);
                 put_list(out, conditions, |out, condition| condition.encode_body(out));
-                put_list(out, then, |out, operation| operation.encode_body(out));
-                put_list(out, otherwise, |out, operation| operation.encode_body(out));
+                Operation::encode_list(out, then, numbering);
+                Operation::encode_list(out, otherwise, numbering);
             }
             Operation::Require(condition) => {
                 out.put_u8(1);
@@ -602,8 +650,11 @@ impl Operation {
                 out.put_u8(5);
                 scan.encode_body(out);
             }
-            Operation::PutSequential { prefix, value, life } => {
-                out.put_u8(6);
+            Operation::PutSequential { prefix, value, life }
+            | Operation::PutNumbered { prefix, value, life } => {
+                let is_numbered = matches!(self, Operation::PutNumbered { .. });
+                let fits_frame = is_numbered == (numbering == Numbering::Numbered);
+                out.put_u8(if fits_frame { 6 } else { INVALID_TAG });
                 put_bytes(out, prefix);
                 put_bytes(out, value);
                 out.put_u64_le(life.to_word());
@@ -619,18 +670,23 @@ impl Operation {
     /// Reads a list of operations. `depth` is the number of enclosing `If` operations.
     pub(crate) fn read_list(
         reader: &mut Reader,
+        numbering: Numbering,
         depth: u32,
     ) -> Result<Vec<Operation>, DecodeError> {
-        reader.list("operations", |reader| Operation::read(reader, depth))
+        reader.list("operations", |reader| Operation::read(reader, numbering, depth))
     }
 
-    fn read(reader: &mut Reader, depth: u32) -> Result<Operation, DecodeError> {
+    fn read(
+        reader: &mut Reader,
+        numbering: Numbering,
+        depth: u32,
+    ) -> Result<Operation, DecodeError> {
         match reader.u8("operation")? {
             0 if depth == TRANSACTION_BRANCHES_MAX => Err(TOO_DEEP),
             0 => Ok(Operation::If {
                 conditions: reader.list("conditions", Condition::read)?,
-                then: Operation::read_list(reader, depth + 1)?,
-                otherwise: Operation::read_list(reader, depth + 1)?,
+                then: Operation::read_list(reader, numbering, depth + 1)?,
+                otherwise: Operation::read_list(reader, numbering, depth + 1)?,
             }),
             1 => Condition::read(reader).map(Operation::Require),
             2 => Ok(Operation::Put {
@@ -644,11 +700,14 @@ impl Operation {
                 Ok(Operation::Add { key, amount: amount.cast_signed() })
             }
             5 => Scan::read(reader).map(Operation::Read),
-            6 => Ok(Operation::PutSequential {
-                prefix: reader.bytes("prefix")?,
-                value: reader.bytes("value")?,
-                life: Lifetime::from_word(reader.u64("life")?),
-            }),
+            6 => {
+                let (prefix, value) = (reader.bytes("prefix")?, reader.bytes("value")?);
+                let life = Lifetime::from_word(reader.u64("life")?);
+                Ok(match numbering {
+                    Numbering::Sequential => Operation::PutSequential { prefix, value, life },
+                    Numbering::Numbered => Operation::PutNumbered { prefix, value, life },
+                })
+            }
             7 => Ok(Operation::Advance { key: reader.bytes("key")?, token: reader.u64("token")? }),
             value => Err(DecodeError::BadField { field: "operation", value: value.into() }),
         }
@@ -658,6 +717,9 @@ impl Operation {
 /// Validates a transaction's operations and checks its totals against the limits.
 pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), Error> {
     operations.iter().try_for_each(|operation| operation.validate(limits))?;
+    if Numbering::of(operations) == Numbering::Numbered {
+        return numbered::check(operations, limits);
+    }
     let bytes = check_counts(operations)? - put_condition_bytes(operations);
     check_length("a transaction", bytes, limits.value_bytes_max)?;
     written::check_conditions(operations)
@@ -739,7 +801,8 @@ impl Tally {
                 }
                 Operation::Require(condition) => self.add_condition(condition),
                 Operation::Put { key, value, .. }
-                | Operation::PutSequential { prefix: key, value, .. } => {
+                | Operation::PutSequential { prefix: key, value, .. }
+                | Operation::PutNumbered { prefix: key, value, .. } => {
                     self.bytes += key.len() + value.len();
                 }
                 Operation::Delete(KeyRange { start, end }) => {

@@ -21,6 +21,7 @@ mod etcd_members;
 mod expiry;
 mod file_systems;
 mod forwarding;
+mod handshake;
 mod late_writes;
 mod limits;
 mod locks;

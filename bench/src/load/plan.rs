@@ -78,7 +78,7 @@ pub enum OpKind {
     Mixed,
     /// Update a key as Kubernetes does: put if its mod revision is unchanged, else get and retry
     Txn,
-    /// Append a record to one prefix, or to one Redis stream; needs a client library
+    /// Put a numbered key under one prefix, or append to one Redis stream; needs a client library
     Append,
     /// Acquire and release a lock, with one session per request in flight
     Lock,

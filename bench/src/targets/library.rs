@@ -20,7 +20,7 @@ pub trait Library: Clone + Send + 'static {
     fn put(&mut self, key: &[u8], value: &[u8])
     -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Appends a record.
+    /// Puts a numbered key, or adds an entry to a Redis stream.
     fn append(&mut self, value: &[u8]) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
@@ -52,7 +52,7 @@ impl Library for Client {
     }
 
     async fn append(&mut self, value: &[u8]) -> Result<(), Failure> {
-        Client::append(self, LOG, client::copy(value)).await?;
+        Client::put_numbered(self, LOG, client::copy(value)).await?;
         Ok(())
     }
 }

@@ -56,7 +56,7 @@ impl Nodes {
         self.0.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let welcome = Welcome {
-                    version: 1,
+                    version: protocol::PROTOCOL_VERSION,
                     cluster_id: 7,
                     node,
                     leader: Some(leader.clone()),

@@ -170,10 +170,6 @@ impl BulkClient {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        let version = connection.welcome().version;
-        if let Some(request) = requests.iter().find(|request| request.since() > version) {
-            return Err(too_old_for(request));
-        }
         let responses = connection.call_bulk(requests).await?;
         self.connection = Some(connection);
         Ok(responses)
@@ -202,12 +198,7 @@ impl BulkClient {
         }
         let connection = result?;
         self.login_grace.accept(login);
-        let welcome = connection.welcome();
-        if welcome.version < BulkRequest::SINCE {
-            let message = format!("{addr} runs a release without this request; upgrade it first");
-            return Err(protocol::Error::not_done(ErrorCode::UnsupportedVersion, message).into());
-        }
-        if let Some(leader) = &welcome.leader
+        if let Some(leader) = &connection.welcome().leader
             && !self.endpoints.contains(&leader.addr)
         {
             self.endpoints.truncate(self.configured);
@@ -263,26 +254,6 @@ fn no_response() -> Error {
 fn unexpected(response: Option<&BulkResponse>) -> Error {
     let kind = response.map_or(0, BulkResponse::kind);
     Error::UnexpectedReply { problem: format!("a message of type {kind:#04x}") }
-}
-
-/// Returns the error for a node whose protocol version lacks `request`.
-fn too_old_for(request: &BulkRequest) -> Error {
-    let (code, message) = if matches!(request, BulkRequest::SetPriority { .. }) {
-        // The node also holds back the cluster's feature level, which an upgraded node would report.
-        let message =
-            "a member runs a release without leader priorities; upgrade all members first";
-        (ErrorCode::UpgradePending, message)
-    } else if matches!(request, BulkRequest::Clients { .. }) {
-        (ErrorCode::UnsupportedVersion, "the node runs a release that cannot list its clients")
-    } else if request.since() == BulkRequest::Quotas.since() {
-        (
-            ErrorCode::UpgradePending,
-            "a member runs a release without quotas; upgrade all members first",
-        )
-    } else {
-        (ErrorCode::UnsupportedVersion, "the node runs a release that cannot import znodes")
-    };
-    protocol::Error::not_done(code, message).into()
 }
 
 /// Returns whether a later attempt, possibly on another node, may succeed.

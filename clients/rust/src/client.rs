@@ -483,18 +483,16 @@ impl Client {
         })
     }
 
-    /// Runs independent calls, with the writes in this client's session if it has one. `appends`
-    /// has the ascending indexes of the transactions that append records.
+    /// Runs independent calls, with the writes in this client's session if it has one.
     pub(crate) async fn call_all(
         &self,
         requests: Vec<Request>,
-        appends: Vec<usize>,
     ) -> impl Iterator<Item = Result<Response>> + use<> {
         let (shared, session) = match &self.handle.reader {
             Some(reader) if requests.iter().all(reads_state) => (reader, None),
             _ => (self.shared(), self.session),
         };
-        shared.call_all(requests, appends, session, self.timeout).await
+        shared.call_all(requests, session, self.timeout).await
     }
 
     /// Returns a read that does not borrow this client.
@@ -511,13 +509,6 @@ impl Client {
     #[inline]
     pub(crate) fn write(&self, request: Request) -> Reply<'_> {
         self.call_in(self.session, request, self.timeout)
-    }
-
-    /// Like [`Client::write`], for a transaction that appends records.
-    pub(crate) fn write_append(&self, request: Request) -> Reply<'_> {
-        let (session, timeout, kind) = (self.session, self.timeout, CallKind::Append);
-        let target = Target::Leader;
-        self.shared().call(Submission { request, session, target, timeout, kind })
     }
 
     pub(crate) fn producers(&self) -> &Producers {

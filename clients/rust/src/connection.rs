@@ -33,10 +33,10 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use protocol::{
-    BulkRequest, BulkResponse, Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX,
-    Hello, Login, Origin, Request, Response, Welcome, frame,
+    BulkRequest, BulkResponse, Certainty, Consistency, DecodeError, ErrorCode, Frame,
+    HANDSHAKE_BODY_BYTES_MAX, Hello, Login, Origin, Request, Response, Welcome, frame,
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -115,7 +115,7 @@ impl Connection {
             }
         });
         let (wire, reply) = greeted.await.flatten().map_err(|error| unreachable(addr, &error))?;
-        let welcome = Welcome::decode(reply.header.kind, reply.body)
+        let welcome = decode_welcome(reply.header.kind, reply.body)
             .map_err(|error| Error::UnexpectedReply { problem: format!("{addr}: {error}") })??;
         let Handshake { stream, out, input } = wire;
         let addr = addr.to_owned();
@@ -349,6 +349,22 @@ pub(crate) fn poll_read_some(
 
 fn malformed(error: impl Display) -> Error {
     Error::UnexpectedReply { problem: error.to_string() }
+}
+
+/// Like [`Welcome::decode`], but adds advice to a refusal of the client's protocol versions. A node
+/// that is too old knows nothing of the release that the client needs.
+pub(crate) fn decode_welcome(
+    kind: u8,
+    body: Bytes,
+) -> Result<Result<Welcome, protocol::Error>, DecodeError> {
+    let mut welcome = Welcome::decode(kind, body)?;
+    if let Err(refusal) = &mut welcome
+        && refusal.code == ErrorCode::UnsupportedVersion
+    {
+        let advice = "; if the node is older than release 0.1.6, stop all nodes and upgrade them";
+        refusal.message.push_str(advice);
+    }
+    Ok(welcome)
 }
 
 fn unreachable(addr: &str, error: &io::Error) -> Error {

@@ -21,8 +21,8 @@
 //! - Silence alone does not fail a write that cannot be repeated: it waits for its response until
 //!   its deadline, or until another node leads.
 //! - A lock granted to an abandoned call is released immediately.
-//! - A watch delivers each event exactly once and in order, across connections and protocol
-//!   versions.
+//! - A watch delivers each event exactly once and in order, across connections, and whether it
+//!   uses a stream or long polls.
 
 mod backoff;
 mod calls;
@@ -209,8 +209,6 @@ pub enum Output {
 #[derive(Clone, Debug)]
 struct Pending {
     request: Request,
-    /// Whether `request` is a transaction that is sent as an [`Append`](protocol::Append).
-    is_append: bool,
     /// The request for a log that is sent in place of `request`, which is then its [`stand_in`].
     log: Option<Box<LogRequest>>,
     role: Role,
@@ -296,6 +294,8 @@ pub struct Core {
     class_calls: [usize; Class::ALL.len()],
     /// The limit on blocking lock acquisitions, and the separate limit on watches.
     waits_max: usize,
+    /// The limit on the watch streams of one connection.
+    streams_max: usize,
     /// The unsent calls that go to the leader.
     queue: SendQueue,
     /// The unsent calls that must go to a specific endpoint, with the index of that endpoint.
@@ -365,6 +365,7 @@ impl Core {
             pending: IdMap::default(),
             class_calls: [0; Class::ALL.len()],
             waits_max: Core::WAITS_MAX_DEFAULT,
+            streams_max: usize::MAX,
             queue: SendQueue::default(),
             pinned: BTreeSet::new(),
             deadlines: Deadlines::default(),
@@ -396,6 +397,12 @@ impl Core {
     /// more fails immediately with [`ErrorCode::TooManyRequests`](crate::ErrorCode::TooManyRequests).
     pub fn set_waits_max(&mut self, waits_max: usize) {
         self.waits_max = waits_max;
+    }
+
+    /// Limits the watch streams of each connection below half of the node's request window. Further
+    /// watches use long polls, which a simulator can thus reach without thousands of watches.
+    pub fn set_streams_max(&mut self, streams_max: usize) {
+        self.streams_max = streams_max;
     }
 
     /// Creates a second core for the same cluster, which sends its calls only to the configured

@@ -1,7 +1,7 @@
 //! Leader election.
 //!
 //! Elections follow the scheme in `docs/reference/protocol.md`, so clients in any language can take
-//! part in the same election. They require protocol version 3.
+//! part in the same election.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -72,8 +72,7 @@ impl Session {
     /// [observers](Client::observe). Returns `None` if the session was not elected within `wait`.
     ///
     /// Candidates are elected in arrival order. Dropping the returned future withdraws the
-    /// candidate. Use a dedicated session for a long wait; see the limits of [`Session`]. Requires
-    /// protocol version 3.
+    /// candidate. Use a dedicated session for a long wait; see the limits of [`Session`].
     ///
     /// ```no_run
     /// # async fn example(session: holdfast_client::Session) -> holdfast_client::Result<()> {

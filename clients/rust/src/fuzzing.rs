@@ -238,7 +238,7 @@ impl World {
         while let Some(link) = self.links.get_mut(&conn) {
             match frame::decode(&mut link.to_client, self.core.body_bytes_max(conn)) {
                 Ok(None) => break,
-                Ok(Some(frame)) => self.core.received(self.now, conn, frame),
+                Ok(Some(frame)) => self.core.received(self.now, conn, &frame),
                 Err(error) => self.core.received_garbage(self.now, conn, &error),
             }
             self.drain_outputs();

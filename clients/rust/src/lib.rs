@@ -58,7 +58,6 @@
 
 #![forbid(unsafe_code)]
 
-mod append;
 mod borrowed;
 mod bulk;
 mod client;
@@ -74,6 +73,7 @@ pub mod fuzzing;
 mod log;
 mod login;
 mod mutant;
+mod numbered;
 mod options;
 mod pipeline;
 mod producers;
@@ -87,7 +87,6 @@ mod transaction;
 mod watch;
 
 pub use self::tls::Tls;
-pub use append::{Record, Records};
 pub use borrowed::copy;
 pub use bulk::BulkClient;
 /// The byte string of keys and values, from the `bytes` crate.
@@ -102,9 +101,7 @@ pub use log::{
     AppendOptions, Commit, Consumer, Log, LogReader, Message, Producer, ProducerOptions, Receipt,
     Resumption,
 };
-#[doc(hidden)]
-pub use login::SECRET_BYTES_MAX;
-pub use login::{secret_in, secret_of, token_of};
+pub use login::{SECRET_BYTES_MAX, secret_in, secret_of, token_of};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
 pub use options::{ClientOptions, ReadFrom};
@@ -117,7 +114,7 @@ pub use protocol::{
     LockClaimant, LockMode, LockStatus, LogRetention, LogStart, LogStatus, Login, MemberChange,
     MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order,
     ProducerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, RetentionChange,
-    Scan, Wait, Watch, record_key, record_position,
+    Scan, Wait, Watch, key_number, numbered_key,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;
@@ -125,17 +122,6 @@ pub use session::lock::{LockGuard, LockOptions};
 pub use session_state::SessionState;
 pub use transaction::{CommitOutcome, OptimisticTxn, TransactionReply};
 pub use watch::Watcher;
-
-/// The former name of [`ChangePosition`], kept for compatibility.
-pub use protocol::ChangePosition as Moment;
-/// The former name of [`ConsumerOffset`], kept for compatibility.
-pub use protocol::ConsumerOffset as ReaderPlace;
-/// The former name of [`Expiry`], kept for compatibility.
-pub use protocol::Expiry as End;
-/// The former name of [`Lifetime`], kept for compatibility.
-pub use protocol::Lifetime as Life;
-/// The former name of [`OptimisticTxn`], kept for compatibility.
-pub use transaction::OptimisticTxn as Draft;
 
 /// Compiles the README's example as a doctest.
 #[cfg(doctest)]

@@ -50,8 +50,6 @@ const COMPACTION_RETRIES_MAX: u32 = 2;
 pub struct Pipeline {
     client: Client,
     requests: Vec<Request>,
-    /// The indexes of the requests that append records.
-    appends: Vec<usize>,
     arena: Arena,
 }
 
@@ -71,7 +69,7 @@ pub enum PipelineReply {
     /// The result of [`Pipeline::compare_and_set`].
     CompareAndSet(CompareAndSetReply),
     /// The result of [`Pipeline::transaction`], [`Pipeline::put_with_ttl`] or
-    /// [`Pipeline::append`].
+    /// [`Pipeline::put_numbered`].
     Transaction(TransactionReply),
 }
 
@@ -88,8 +86,7 @@ pub struct GetManyReply {
 impl Client {
     /// Creates an empty [`Pipeline`].
     pub fn pipeline(&self) -> Pipeline {
-        let (requests, appends) = (Vec::new(), Vec::new());
-        Pipeline { client: self.clone(), requests, appends, arena: Arena::default() }
+        Pipeline { client: self.clone(), requests: Vec::new(), arena: Arena::default() }
     }
 
     /// Reads any number of keys at one revision. The read is linearizable.
@@ -126,7 +123,7 @@ impl Client {
     async fn get_at_one_revision(&self, keys: &[Bytes]) -> Result<GetManyReply> {
         let consistency = Consistency::Linearizable;
         let gets = keys.iter().map(|key| Request::Get { consistency, key: key.clone() });
-        let replies = self.call_all(gets.collect(), Vec::new()).await.map(|result| got(result?));
+        let replies = self.call_all(gets.collect()).await.map(|result| got(result?));
         let mut replies = replies.collect::<Result<Vec<GetReply>>>()?;
         let revision = replies.iter().map(|reply| reply.revision).min().unwrap_or(0);
         let may_differ = |(_, reply): &(&Bytes, &mut GetReply)| {
@@ -136,7 +133,7 @@ impl Client {
             .filter(may_differ)
             .map(|(key, reply)| (Request::GetAt { consistency, revision, key: key.clone() }, reply))
             .unzip();
-        for (result, reply) in self.call_all(gets, Vec::new()).await.zip(outdated) {
+        for (result, reply) in self.call_all(gets).await.zip(outdated) {
             *reply = got(result?)?;
         }
         Ok(GetManyReply { revision, items: replies.into_iter().map(|reply| reply.item).collect() })
@@ -201,15 +198,18 @@ impl Pipeline {
         self.push(Request::Transaction { origin: Origin::NONE, operations })
     }
 
-    /// Adds an append of a record. See [`Client::append`]. Its result is a transaction that has
-    /// [created](crate::OperationResult::Created) the record's key.
+    /// Adds a put of a numbered key. See [`Client::put_numbered`]. Its result is a transaction that
+    /// has [created](crate::OperationResult::Created) the key.
     ///
-    /// The records of a pipeline may be stored in any order. [`Client::append_batch`] preserves the
-    /// order.
-    pub fn append(&mut self, prefix: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Pipeline {
+    /// The puts of a pipeline may be numbered in any order. [`Client::put_numbered_batch`]
+    /// preserves the order.
+    pub fn put_numbered(
+        &mut self,
+        prefix: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> &mut Pipeline {
         let (prefix, value) = (self.arena.copy(prefix.as_ref()), self.arena.copy(value.as_ref()));
-        self.appends.push(self.requests.len());
-        self.transaction([Operation::put_sequential(Lifetime::Endless, prefix, value)])
+        self.transaction([Operation::put_numbered(Lifetime::Endless, prefix, value)])
     }
 
     /// Returns the number of calls that the next [`Pipeline::run`] sends.
@@ -231,8 +231,7 @@ impl Pipeline {
     /// Dropping the future discards the unsent calls. The others may still take effect.
     #[must_use = "each call may have failed"]
     pub async fn run(&mut self) -> Vec<Result<PipelineReply>> {
-        let (requests, appends) = (mem::take(&mut self.requests), mem::take(&mut self.appends));
-        let results = self.client.call_all(requests, appends).await;
+        let results = self.client.call_all(mem::take(&mut self.requests)).await;
         results.map(|result| PipelineReply::of(result?)).collect()
     }
 

@@ -1,8 +1,4 @@
 //! MVCC reads: past revisions, key history and compaction.
-//!
-//! These calls require protocol version 3. The client does not send them to an older node, and
-//! fails with [`ErrorCode::UnsupportedVersion`]. They fail
-//! with [`ErrorCode::UpgradePending`] while any member is older.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -170,14 +166,7 @@ impl Client {
     async fn check_readers(&self, revision: u64) -> Result<()> {
         let mut readers = match self.readers().await {
             // The compaction is refused too, with a more exact message.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    ErrorCode::PermissionDenied | ErrorCode::UpgradePending
-                ) =>
-            {
-                return Ok(());
-            }
+            Err(error) if error.code() == ErrorCode::PermissionDenied => return Ok(()),
             readers => readers?,
         };
         // Revision 1 is the empty store, and has no changes.

@@ -1,7 +1,4 @@
 //! Atomic transactions.
-//!
-//! Transactions require protocol version 3, and fail with
-//! [`ErrorCode::UpgradePending`](crate::ErrorCode::UpgradePending) until all members support it.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -67,8 +64,8 @@ impl Client {
     /// Otherwise a truncated read sets `more`.
     ///
     /// A transaction has at most 30,000 operations and 64 `If` operations, and its total size must
-    /// not exceed the value size limit (1 MiB by default). It fails with
-    /// [`ErrorCode::UpgradePending`] until all members support protocol version 3.
+    /// not exceed the value size limit (1 MiB by default). A transaction with an
+    /// [`Operation::PutNumbered`] cannot have an `If` or a sequential put.
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client, token: u64) -> holdfast_client::Result<()> {
@@ -249,8 +246,8 @@ struct Attempt {
     read_set: Vec<Condition>,
     /// The buffered writes. A value of `None` deletes the key.
     write_set: BTreeMap<Bytes, Option<Bytes>>,
-    /// The buffered appends of records, in order.
-    appends: Vec<Operation>,
+    /// The buffered puts of numbered keys, in order.
+    numbered_puts: Vec<Operation>,
     /// Whether a failed read has discarded this attempt's earlier reads or writes. If so, the
     /// attempt must not commit.
     is_incomplete: bool,
@@ -320,10 +317,10 @@ impl OptimisticTxn {
         self.attempt.write_set.insert(key.into(), None);
     }
 
-    /// Buffers an append of a record until the commit. See [`Client::append`]. The transaction's
-    /// reads do not see the record, because only the commit assigns its position.
-    pub fn append(&mut self, prefix: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.attempt.appends.push(Operation::put_sequential(Lifetime::Endless, prefix, value));
+    /// Buffers a put of a numbered key until the commit. See [`Client::put_numbered`]. The
+    /// transaction's reads do not see the key, because only the commit assigns its number.
+    pub fn put_numbered(&mut self, prefix: impl Into<Bytes>, value: impl Into<Bytes>) {
+        self.attempt.numbered_puts.push(Operation::put_numbered(Lifetime::Endless, prefix, value));
     }
 
     /// Like [`OptimisticTxn::commit`], but with a result that the compiler warns about if it is
@@ -346,7 +343,7 @@ impl OptimisticTxn {
     /// A conflict fails with [`ErrorCode::ConditionFailed`] once the client's timeout has elapsed
     /// since the first attempt. If a resent commit conflicts and the earlier outcome was unknown,
     /// the error's outcome is unknown too, because the transaction may conflict with its own
-    /// earlier write. A commit that appends a record is not resent after an unknown outcome, and
+    /// earlier write. A commit with a numbered put is not resent after an unknown outcome, and
     /// fails with that certainty again.
     pub async fn commit(&mut self) -> Result<bool> {
         let attempt = mem::take(&mut self.attempt);
@@ -364,18 +361,13 @@ impl OptimisticTxn {
         // Record the commit as failed before sending it, because the caller may drop this future.
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
-        let appends = matches!(operations.last(), Some(Operation::PutSequential { .. }));
-        if appends && may_be_stored {
-            let message = "the earlier commit may be stored, so resending it could append twice";
+        if may_be_stored && matches!(operations.last(), Some(Operation::PutNumbered { .. })) {
+            let message =
+                "the earlier commit may be stored, so resending it could put a numbered key twice";
             return Err(protocol::Error::unknown(ErrorCode::Unavailable, message).into());
         }
         let sent = Instant::now();
-        let result = if appends {
-            self.client.append_transaction(operations).await
-        } else {
-            self.client.transaction(operations).await
-        };
-        let is_stored = match result {
+        let is_stored = match self.client.transaction(operations).await {
             Ok(_) => true,
             Err(error) if may_be_stored && error.code() == ErrorCode::ConditionFailed => {
                 let message = "the commit conflicts, possibly with its own earlier attempt, whose outcome is unknown";
@@ -442,18 +434,18 @@ impl fmt::Debug for OptimisticTxn {
         (f.debug_struct("OptimisticTxn"))
             .field("revision", &self.attempt.revision)
             .field("reads", &self.attempt.read_set.len())
-            .field("writes", &(self.attempt.write_set.len() + self.attempt.appends.len()))
+            .field("writes", &(self.attempt.write_set.len() + self.attempt.numbered_puts.len()))
             .finish_non_exhaustive()
     }
 }
 
 impl Attempt {
     fn has_writes(&self) -> bool {
-        !self.write_set.is_empty() || !self.appends.is_empty()
+        !self.write_set.is_empty() || !self.numbered_puts.is_empty()
     }
 
     /// Returns the operations that commit this attempt. The list is empty if there is nothing to
-    /// write. The appends come last.
+    /// write. The numbered puts come last.
     fn into_operations(self) -> Vec<Operation> {
         if !self.has_writes() {
             return self.failed_commit;
@@ -463,7 +455,7 @@ impl Attempt {
             None => Operation::delete(key),
         });
         let read_set = self.read_set.into_iter().map(Operation::Require);
-        read_set.chain(write_set).chain(self.appends).collect()
+        read_set.chain(write_set).chain(self.numbered_puts).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Watching keys for changes.
 //!
-//! Watches require protocol version 3. A waiting watch uses a stream if the node supports version 4,
-//! and long polls otherwise.
+//! A waiting watch uses a stream. Once streams fill half of the node's request window, further
+//! watches use long polls.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -32,7 +32,7 @@ impl Client {
     ///
     /// Fails if the cluster is unreachable or the start revision is unavailable, for example
     /// because it has been compacted. [`waits_max`](crate::ClientOptions::waits_max) limits the
-    /// number of waiting watches. Requires protocol version 3.
+    /// number of waiting watches.
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -70,11 +70,6 @@ impl Client {
             Response::PlaceKept => Ok(()),
             other => Err(unexpected(&other)),
         }
-    }
-
-    /// The former name of [`Client::commit_offset`], kept for compatibility.
-    pub async fn keep_place(&self, reader: impl Into<Bytes>, revision: u64) -> Result<()> {
-        self.commit_offset(reader, revision).await
     }
 
     /// Lists the reader cursors stored with [`Client::commit_offset`].
@@ -132,7 +127,7 @@ enum Progress {
 }
 
 impl Watcher {
-    pub(crate) fn new(client: Client, watch: Watch) -> Watcher {
+    fn new(client: Client, watch: Watch) -> Watcher {
         Watcher {
             client,
             watch,

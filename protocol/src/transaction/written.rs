@@ -54,7 +54,7 @@ fn for_each_write(
         Operation::Put { key, .. }
         | Operation::Add { key, .. }
         | Operation::Advance { key, .. } => visit(&KeyRange::key(key.clone())),
-        Operation::PutSequential { prefix, .. } => {
+        Operation::PutSequential { prefix, .. } | Operation::PutNumbered { prefix, .. } => {
             let [start, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit][..]].concat());
             visit(&KeyRange::between(start, end))
         }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use protocol::{ErrorCode, PROTOCOL_VERSION, StreamRequest, kind};
+use protocol::{ErrorCode, LogRequest, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Request, kind};
 
 use crate::samples::{self, Message};
 
@@ -159,25 +159,25 @@ fn kind_tables_of_the_document_name_every_kind() {
 #[test]
 fn documented_version_table_lists_new_requests() {
     let document = document();
-    for version in 2..=PROTOCOL_VERSION {
+    for version in PROTOCOL_VERSION_MIN + 1..=PROTOCOL_VERSION {
         let start = format!("| {version} | 1 | ");
         let row = document.lines().find_map(|line| line.strip_prefix(&start));
         let added: Vec<&str> = row.expect("the version has a row").split([' ', ',']).collect();
         for (name, message) in samples::all() {
             let (kind, since) = match message {
-                Message::Request(request) => (request.kind(), request.since()),
-                Message::StreamRequest(request) => (request.kind(), StreamRequest::SINCE),
-                Message::BulkRequest(request) => (request.kind(), request.since()),
-                Message::Append(_) => (kind::APPEND, protocol::Append::SINCE),
-                // A later version may add actions to a write without adding a kind.
-                Message::LogRequest(protocol::LogRequest::Write(_)) => (kind::LOG_WRITE, 10),
-                Message::LogRequest(request) => (request.kind(), request.since()),
-                Message::Hello(_)
+                // A version may add conditions and actions without adding a kind.
+                Message::Request(Request::Transaction { .. })
+                | Message::LogRequest(LogRequest::Write(_))
+                | Message::Hello(_)
                 | Message::LogResponse(..)
                 | Message::BulkResponse(_)
                 | Message::Welcome(_)
                 | Message::Response(_)
                 | Message::StreamResponse(_) => continue,
+                Message::Request(request) => (request.kind(), request.since()),
+                Message::LogRequest(request) => (request.kind(), request.since()),
+                Message::StreamRequest(request) => (request.kind(), PROTOCOL_VERSION_MIN),
+                Message::BulkRequest(request) => (request.kind(), PROTOCOL_VERSION_MIN),
             };
             let (_, kind) = KINDS.iter().find(|(known, _)| *known == kind).expect("a kind");
             assert_eq!(added.contains(kind), since == version, "{name} in version {version}");

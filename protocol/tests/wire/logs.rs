@@ -99,7 +99,8 @@ fn advance_comes_first_and_open_stands_alone() {
 fn write_rejects_operations_with_results_and_invalid_ones() {
     let branch = Operation::If { conditions: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
     let sequential = Operation::put_sequential(Lifetime::Endless, "queue/", "job");
-    for bad in [branch, Operation::get("city"), sequential, Operation::put("", "value")] {
+    let numbered = Operation::put_numbered(Lifetime::Endless, "queue/", "job");
+    for bad in [branch, Operation::get("city"), sequential, numbered, Operation::put("", "value")] {
         let write = LogWrite { operations: vec![bad.clone()], ..write([append()]) };
         assert_eq!(write_error(write), INVALID, "{bad:?}");
     }

@@ -1,5 +1,5 @@
-//! Tests of the wire format: golden bytes, framing, validation, the fuzz corpus, public names, and
-//! agreement with the protocol reference.
+//! Tests of the wire format: golden bytes, framing, validation, the fuzz corpus, and agreement with
+//! the protocol reference.
 
 // Use the same crate name as the rest of the workspace.
 extern crate holdfast_protocol as protocol;
@@ -12,5 +12,4 @@ mod golden;
 mod log_samples;
 mod logs;
 mod messages;
-mod public_names;
 mod samples;

@@ -681,12 +681,12 @@ fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
     assert_eq!(code(&Hello::new("c")), Ok(11));
     assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(11));
-    for version_max in 1..=11 {
-        assert_eq!(code(&Hello { version_max, ..Hello::new("c") }), Ok(version_max));
+    for version_min in [1, 8, 10] {
+        assert_eq!(code(&Hello { version_min, version_max: 10, ..Hello::new("c") }), Ok(10));
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };
     assert_eq!(code(&other), Err(ErrorCode::WrongCluster));
-    for (version_min, version_max) in [(12, 13), (0, 0), (2, 1)] {
+    for (version_min, version_max) in [(12, 13), (1, 1), (1, 9), (0, 0), (11, 10)] {
         let foreign = Hello { version_min, version_max, ..Hello::new("c") };
         assert_eq!(code(&foreign), Err(ErrorCode::UnsupportedVersion));
     }

@@ -2,14 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Append, BulkRequest, BulkResponse, Certainty, ChangePosition, ClientLoad, Condition,
-    Consistency, ConsumerOffset, DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter,
-    Hello, ImportBatch, ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint,
-    LeaseStatus, Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, LogRequest,
-    LogResponse, MemberChange, MemberRole, MemberStatus, Members, NodeStatus, Operation,
-    OperationResult, Order, Origin, PeerState, PeerStatus, Property, Quota, QuotaScope,
-    QuotaStatus, RangeItem, Relation, Request, Response, Role, Scan, Stat, StreamRequest,
-    StreamResponse, Wait, Watch, Welcome,
+    BulkRequest, BulkResponse, Certainty, ChangePosition, ClientLoad, Condition, Consistency,
+    ConsumerOffset, DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter, Hello,
+    ImportBatch, ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint, LeaseStatus,
+    Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, LogRequest, LogResponse,
+    MemberChange, MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order,
+    Origin, PeerState, PeerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation,
+    Request, Response, Role, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, Welcome,
 };
 
 use crate::log_samples;
@@ -21,7 +20,6 @@ pub(crate) enum Message {
     Welcome(Welcome),
     Request(Request),
     Response(Response),
-    Append(Append),
     StreamRequest(StreamRequest),
     StreamResponse(StreamResponse),
     BulkRequest(BulkRequest),
@@ -42,9 +40,6 @@ impl Message {
             Message::Welcome(welcome) => welcome.encode_into(REQUEST_ID, &mut out),
             Message::Request(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::Response(response) => response.encode_into(REQUEST_ID, &mut out),
-            Message::Append(append) => {
-                append.encode_for(protocol::IfNotLeader::Refuse, REQUEST_ID, &mut out);
-            }
             Message::LogRequest(request) => {
                 request.encode_for(protocol::IfNotLeader::Refuse, REQUEST_ID, &mut out);
             }
@@ -73,7 +68,6 @@ impl Message {
             }),
             Message::Request(_) => Request::decode(kind, body).map(Message::Request),
             Message::Response(_) => Response::decode(kind, body).map(Message::Response),
-            Message::Append(_) => Append::decode(body).map(Message::Append),
             Message::LogRequest(_) => LogRequest::decode(kind, body).map(Message::LogRequest),
             Message::LogResponse(_, version) => {
                 LogResponse::decode(kind, body).map(|it| Message::LogResponse(it, *version))
@@ -124,54 +118,32 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     samples.push(("error_last_position", Message::Response(changed)));
     let operations = vec![
         Operation::Require(Condition::holds("orders", 7)),
-        Operation::put_sequential(Lifetime::Endless, "orders/", "paid"),
-        Operation::put_sequential(Lifetime::Millis(60_000), "orders/", "sent"),
+        Operation::put_numbered(Lifetime::Endless, "orders/", "paid"),
+        Operation::put_numbered(Lifetime::Millis(60_000), "orders/", "sent"),
     ];
-    samples.push(("append", Message::Append(Append { origin: ORIGIN, operations })));
+    samples.push(("append", Message::Request(Request::Transaction { origin: ORIGIN, operations })));
     samples
 }
 
 fn handshake() -> Vec<(&'static str, Message)> {
     let cluster_id = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
-    let newest = Hello::new("golden");
-    let version_2 = Hello { version_max: 2, ..newest.clone() };
-    let version_3 = Hello { version_max: 3, ..newest.clone() };
-    let version_4 = Hello { version_max: 4, ..newest.clone() };
-    let version_5 = Hello { version_max: 5, ..newest.clone() };
-    let version_6 = Hello { version_max: 6, ..newest.clone() };
-    let version_7 = Hello { version_max: 7, ..newest.clone() };
-    let version_8 = Hello { version_max: 8, ..newest.clone() };
-    let version_9 = Hello { version_max: 9, ..newest.clone() };
-    let any = Hello { version_max: 1, ..newest.clone() };
+    let any = Hello::new("golden");
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
+    // A client of release 0.1.6 sends this hello.
+    let version_10 = Hello { version_min: 1, version_max: 10, ..any.clone() };
     let limits = Limits {
         key_bytes_max: 4096,
         value_bytes_max: 1_048_576,
         inflight_requests_max: 4096,
         inflight_bytes_max: 16_777_216,
     };
-    let welcome = Welcome { version: 1, cluster_id, node: 1, leader: Some(leader()), limits };
+    let welcome = Welcome { version: 11, cluster_id, node: 1, leader: Some(leader()), limits };
     let alone = Welcome { leader: None, ..welcome.clone() };
-    let welcome_version = |version| Message::Welcome(Welcome { version, ..welcome.clone() });
-    let [second, third, fourth, fifth] = [2, 3, 4, 5].map(welcome_version);
     vec![
         ("hello_any_cluster", Message::Hello(any)),
         ("hello_one_cluster", Message::Hello(hello)),
-        ("hello_version_2", Message::Hello(version_2)),
-        ("hello_version_3", Message::Hello(version_3)),
-        ("hello_version_4", Message::Hello(version_4)),
-        ("hello_version_5", Message::Hello(version_5)),
-        ("hello_version_6", Message::Hello(version_6)),
-        ("hello_version_7", Message::Hello(version_7)),
-        ("hello_version_8", Message::Hello(version_8)),
-        ("hello_version_9", Message::Hello(version_9)),
-        ("hello_version_10", Message::Hello(Hello { version_max: 10, ..newest.clone() })),
-        ("hello_version_11", Message::Hello(newest)),
+        ("hello_version_10", Message::Hello(version_10)),
         ("welcome", Message::Welcome(welcome)),
-        ("welcome_version_2", second),
-        ("welcome_version_3", third),
-        ("welcome_version_4", fourth),
-        ("welcome_version_5", fifth),
         ("welcome_without_leader", Message::Welcome(alone)),
     ]
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::{Client, KeyRange, Lifetime, Operation, OperationResult, Scan, Session};
 use parking_lot::Mutex;
-use protocol::{Certainty, record_position};
+use protocol::{Certainty, key_number};
 use tokio::task::JoinSet;
 
 use crate::sim::append_checker::AppendChecker;
@@ -77,8 +77,8 @@ impl Appends {
     async fn append(&self, session: &Session) {
         let call = self.clock.fetch_add(1, Ordering::SeqCst);
         let values = self.checker.lock().begin(call);
-        let records = values.map(|it| Operation::put_sequential(Lifetime::Endless, PREFIX, it));
-        match session.append_transaction(records).await {
+        let records = values.map(|it| Operation::put_numbered(Lifetime::Endless, PREFIX, it));
+        match session.transaction(records).await {
             Ok(reply) => {
                 let when = (call, self.clock.fetch_add(1, Ordering::SeqCst));
                 let positions = reply.results.iter().filter_map(|result| {
@@ -106,5 +106,5 @@ impl AppendLoad {
 }
 
 fn position_of(key: &[u8]) -> u64 {
-    record_position(PREFIX.as_bytes(), key).expect("the prefix has only records")
+    key_number(PREFIX.as_bytes(), key).expect("the prefix has only records")
 }

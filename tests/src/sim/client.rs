@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use client::Error;
 use client::core::{Call, ConnId as CoreConn, Core, Micros, Output, SessionKey, Ticket, WatchId};
-use protocol::{Hello, Login, Response, StreamRequest, frame};
+use protocol::{Hello, Login, Response, frame};
 use raft::NodeId;
 
 use super::context::{Context, Event};
@@ -295,7 +295,7 @@ impl Client {
         while let Some(name) = self.names.get(&conn).copied() {
             let Some(input) = self.inputs.get_mut(&conn) else { return };
             match frame::decode(input, self.core.body_bytes_max(name)) {
-                Ok(Some(frame)) => self.core.received(now, name, frame),
+                Ok(Some(frame)) => self.core.received(now, name, &frame),
                 Ok(None) => return,
                 Err(error) => {
                     self.core.received_garbage(now, name, &error);
@@ -508,11 +508,11 @@ fn new_core(plan: &Plan, pin: Option<NodePin>, random: &mut Random) -> Core {
     // at least one current member.
     let known = if plan.changes_members() { plan.machines() } else { known };
     let endpoints = endpoints.get(..known).expect("the count is within bounds");
-    let (mut hello, seed) = (Hello::new("sim"), random.number());
-    // One client process in five uses the last protocol version that has no watch streams, so its
-    // watches use long polls. That version has no logs either.
+    let seed = random.number();
+    let mut core = Core::new(Hello::new("sim"), endpoints, seed).expect("the endpoints are valid");
+    // One client process in five watches with long polls, as if streams had filled its window.
     if seed.is_multiple_of(5) && !plan.has_logs {
-        hello.version_max = StreamRequest::SINCE - 1;
+        core.set_streams_max(0);
     }
-    Core::new(hello, endpoints, seed).expect("the endpoints are valid")
+    core
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use checker::history::{Op, Outcome, Record, Reply};
 use checker::{Verdict, linearizable, lock};
-use protocol::{record_key, record_position};
+use protocol::{key_number, numbered_key};
 
 use super::append_checker::{AppendChecker, Records};
 use super::ledger::Ledger;
@@ -214,12 +214,12 @@ impl Recorder {
 
 impl Records for WatchChecker {
     fn changes(&self) -> impl Iterator<Item = (u64, u64)> {
-        let position = |key| record_position(RECORD_PREFIX.as_bytes(), key);
+        let position = |key| key_number(RECORD_PREFIX.as_bytes(), key);
         self.keys().filter_map(move |(revision, _, key)| Some((revision, position(key)?)))
     }
 
     fn has(&self, revision: u64, position: u64, value: Option<&str>) -> bool {
-        let key = record_key(RECORD_PREFIX.as_bytes(), position);
+        let key = numbered_key(RECORD_PREFIX.as_bytes(), position);
         self.has_value(&key, revision, value.map(str::as_bytes))
     }
 }

@@ -1,4 +1,4 @@
-//! Tests the Rust client's logs and records against real nodes.
+//! Tests the Rust client's logs against real nodes.
 
 use std::fmt::Debug;
 use std::pin::pin;
@@ -497,30 +497,5 @@ fn trim_leaves_names_that_start_with_its_own() {
         assert_eq!(stored(&ten).await, ["a", "b"]);
         assert_eq!(one.status().await.unwrap().unwrap().name, "account-1");
         assert_eq!(client.logs(KeyRange::prefix("account-")).await.unwrap().len(), 2);
-
-        client.append_batch("account-10", ["a", "b"]).await.unwrap();
-        let records = client.append_batch("account-1", vec!["c"; 2_500]).await.unwrap();
-        assert_eq!(client.trim_records("account-1", 0).await, Ok(0));
-        assert_eq!(client.trim_records("account-1", records.end - 1).await, Ok(2_499));
-        assert_eq!(client.count(0, KeyRange::prefix("account-")).await.unwrap().count, 3);
-    });
-}
-
-/// Regression test: drafts and pipelines had only sequential puts, which landed behind readers.
-#[test]
-fn drafts_and_pipelines_append_after_the_last_record() {
-    run(async {
-        let cluster = one_node();
-        let (client, _) = new_log(&cluster).await;
-        let value = "larger than a sequential put allows ".repeat(3);
-        let end = client.append_batch("other/", ["a"; 100]).await.unwrap().end;
-        let mut draft = client.draft();
-        draft.append("log/", value.clone());
-        assert_eq!(draft.get("key").await, Ok(None));
-        assert_eq!(draft.commit().await, Ok(true));
-        let mut pipeline = client.pipeline();
-        pipeline.put("key", "").append("log/", &value).transaction([Operation::add("count", 1)]);
-        assert!(pipeline.run().await.iter().all(Result::is_ok));
-        assert_eq!(client.records("log/", end).next().await.unwrap().len(), 2);
     });
 }

@@ -17,14 +17,12 @@ pub(crate) struct CallOptions {
     pub(crate) adapts: bool,
     /// Whether the request is control traffic, although its type does not say so.
     pub(crate) is_control: bool,
-    /// Whether the request is a transaction that appends records.
-    pub(crate) is_append: bool,
 }
 
 impl CallOptions {
     /// The options of a call that starts at `now`, and has a fixed deadline.
     pub(crate) fn at(now: Micros) -> CallOptions {
-        CallOptions { submitted_at: now, adapts: false, is_control: false, is_append: false }
+        CallOptions { submitted_at: now, adapts: false, is_control: false }
     }
 }
 
@@ -54,14 +52,6 @@ impl Core {
     /// Starts a call. Its result is reported as [`Output::Done`], possibly immediately.
     pub fn submit(&mut self, now: Micros, call: Call) -> Ticket {
         let ticket = self.submit_unsent(now, call, CallOptions::at(now));
-        self.send_waiting(now);
-        ticket
-    }
-
-    /// Like [`Core::submit`], but sends a transaction as an [`Append`](protocol::Append).
-    pub fn submit_append(&mut self, now: Micros, call: Call) -> Ticket {
-        let options = CallOptions { is_append: true, ..CallOptions::at(now) };
-        let ticket = self.submit_unsent(now, call, options);
         self.send_waiting(now);
         ticket
     }
@@ -126,7 +116,6 @@ impl Core {
         pending.session = call.session.map(|session| (session, None));
         pending.endpoint = self.endpoint_of(&call.target);
         pending.submitted_at = options.submitted_at;
-        pending.is_append = options.is_append;
         pending.extended_us = options.adapts.then_some(0);
         self.queue.counts(now).submitted += u64::from(class == Class::Ordinary);
         let ticket = self.enqueue(pending);

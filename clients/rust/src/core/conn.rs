@@ -2,8 +2,7 @@
 
 use bytes::BytesMut;
 use protocol::{
-    Append, Error as Refusal, ErrorCode, IfNotLeader, Limits, Operation, PROTOCOL_VERSION_MIN,
-    StreamRequest,
+    Error as Refusal, ErrorCode, IfNotLeader, Limits, LogRequest, PROTOCOL_VERSION_MIN,
 };
 
 use super::class::{Class, Lane};
@@ -44,8 +43,6 @@ const IDLE_US_MAX: u64 = 10_000_000;
 /// How long the client sends its requests through a follower, in microseconds. Afterwards, the
 /// client tries again to reach the leader directly.
 const RELAYING_US: u64 = 5_000_000;
-/// The first protocol version in which followers forward requests to the leader.
-const RELAYING_VERSION: u16 = 3;
 
 /// The number of in-flight requests per connection that are reserved for keep-alives and pings.
 /// Without a reserve, the connection and its sessions could time out. `RESERVED_BYTES` is the
@@ -287,10 +284,9 @@ impl Conn {
     }
 
     /// Starts a period in which the client asks this node to forward requests to the leader.
-    /// Returns `false` if the node does not support forwarding, or if such a period is already
-    /// running.
+    /// Returns `false` if such a period is already running.
     pub(super) fn begin_relaying(&mut self, now: Micros) -> bool {
-        let begins = self.version >= RELAYING_VERSION && now >= self.relays_until;
+        let begins = now >= self.relays_until;
         if begins {
             self.relays_until = now.plus(RELAYING_US);
         }
@@ -408,9 +404,8 @@ impl Conn {
     /// A stream counts against the node's limit on waiting requests for as long as it is open, so
     /// streams may use only half of that limit. [`Conn::accepts_waits`] gives the other half to
     /// blocking acquires and long polls.
-    pub(super) fn accepts_stream(&self) -> bool {
-        let streams_max = self.limits.inflight_requests_max as usize / 2;
-        self.version >= StreamRequest::SINCE && self.streams < streams_max
+    pub(super) fn accepts_stream(&self, streams_max: usize) -> bool {
+        self.streams < streams_max.min(self.limits.inflight_requests_max as usize / 2)
     }
 
     /// Returns the ID of the call that receives the events of watch stream `id`. Returns `None` if
@@ -444,13 +439,8 @@ impl Conn {
 
     /// Checks that the node's protocol version and limits allow the request of `call`.
     pub(super) fn check(&self, call: &Pending) -> Result<(), Refusal> {
-        let (append, speaks) = (call.as_append(), self.version);
-        let since = match (&call.log, &append) {
-            (Some(log), _) => log.since(),
-            (None, Some(_)) => Append::SINCE,
-            (None, None) => call.request.since(),
-        };
-        let since = call.operations().iter().map(Operation::since).fold(since, u16::max);
+        let speaks = self.version;
+        let since = call.log.as_deref().map_or_else(|| call.request.since(), LogRequest::since);
         if speaks < since {
             let message = format!(
                 "node {} speaks protocol version {speaks}, and this request needs version {since}; \
@@ -459,10 +449,9 @@ impl Conn {
             );
             return Err(Refusal::not_done(ErrorCode::UnsupportedVersion, message));
         }
-        match (&call.log, append) {
-            (Some(log), _) => log.validate(&self.limits),
-            (None, Some(append)) => append.validate(&self.limits),
-            (None, None) => call.request.validate(&self.limits),
+        match &call.log {
+            Some(log) => log.validate(&self.limits),
+            None => call.request.validate(&self.limits),
         }
     }
 

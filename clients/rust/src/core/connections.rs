@@ -86,8 +86,7 @@ impl Core {
 
     /// Passes a received protocol frame to the core. The frame's body must not exceed
     /// [`Core::body_bytes_max`].
-    #[expect(clippy::needless_pass_by_value, reason = "released programs pass the frame by value")]
-    pub fn received(&mut self, now: Micros, conn: ConnId, frame: Frame) {
+    pub fn received(&mut self, now: Micros, conn: ConnId, frame: &Frame) {
         self.handle_frame(now, conn, frame.header, &frame.body);
         self.send_waiting(now);
     }

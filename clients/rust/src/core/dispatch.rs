@@ -81,12 +81,9 @@ impl Core {
             self.queue.counts(now).sent += 1;
         }
         let kind = SentKind::Request(ticket, pending.class);
-        let id = link.send(now, kind, pending.is_read(), |id, out| {
-            match (&pending.log, pending.as_append()) {
-                (Some(log), _) => log.encode_for(pending.if_not_leader, id, out),
-                (None, Some(append)) => append.encode_for(pending.if_not_leader, id, out),
-                (None, None) => pending.request.encode_for(pending.if_not_leader, id, out),
-            }
+        let id = link.send(now, kind, pending.is_read(), |id, out| match &pending.log {
+            Some(log) => log.encode_for(pending.if_not_leader, id, out),
+            None => pending.request.encode_for(pending.if_not_leader, id, out),
         });
         pending.sent_on = Some((conn, id));
     }

@@ -30,7 +30,7 @@ impl LoginGrace {
 
     /// Makes the refusal of a handshake retryable if the grace period covers it.
     pub(crate) fn review(&mut self, now: Micros, refusal: &mut Refusal) {
-        // A node itself reports a token that has just expired as `unavailable`.
+        // A node of release 0.1.6 reports a token that has just expired as `unavailable`.
         if self.had_jwt
             && matches!(refusal.code, ErrorCode::Unauthenticated | ErrorCode::Unavailable)
             && now.since(*self.refused_at.get_or_insert(now)) < GRACE_US

@@ -1,7 +1,7 @@
 //! The properties of a pending call that follow from its request and its earlier attempts.
 
 use protocol::{
-    Append, Certainty, Error as Refusal, ErrorCode, IfNotLeader, LogAction, LogRequest, LogWrite,
+    Certainty, Error as Refusal, ErrorCode, IfNotLeader, LogAction, LogRequest, LogWrite,
     Operation, Request, Wait,
 };
 
@@ -17,7 +17,6 @@ impl Pending {
         Pending {
             class: Class::of(&request),
             request,
-            is_append: false,
             log: None,
             role,
             session: None,
@@ -31,13 +30,6 @@ impl Pending {
             if_not_leader: IfNotLeader::Refuse,
             maybe_done: false,
         }
-    }
-
-    /// Returns the message to send in place of the request, if the call is an append.
-    #[inline]
-    pub(super) fn as_append(&self) -> Option<Append<&[Operation]>> {
-        let Request::Transaction { origin, operations } = &self.request else { return None };
-        self.is_append.then_some(Append { origin: *origin, operations })
     }
 
     fn log_write(&self) -> Option<&LogWrite> {
@@ -63,14 +55,6 @@ impl Pending {
             Class::Ordinary if only_deletes => WindowShare::Delete,
             Class::KeepAlive | Class::Ordinary | Class::Watch => WindowShare::Write,
         }
-    }
-
-    /// Returns the call's operations on keys, if it is a transaction, an append or a write of logs.
-    pub(super) fn operations(&self) -> &[Operation] {
-        if let Some(write) = self.log_write() {
-            return &write.operations;
-        }
-        if let Request::Transaction { operations, .. } = &self.request { operations } else { &[] }
     }
 
     /// Returns whether the response may contain keys and values.
@@ -122,39 +106,24 @@ impl Pending {
     /// Returns whether the request can change state, so that a lost response leaves its outcome
     /// unknown. This is independent of whether the request is safe to retry.
     pub(super) fn changes_state(&self) -> bool {
-        match &self.request {
+        !matches!(
+            self.request,
             Request::Ping
-            | Request::Status
-            | Request::Members
-            | Request::Survey
-            | Request::Get { .. }
-            | Request::Range { .. }
-            | Request::Figures
-            | Request::GetAt { .. }
-            | Request::Scan(_)
-            | Request::Count { .. }
-            | Request::History { .. }
-            | Request::Watch(_)
-            | Request::Readers { .. }
-            | Request::Locks { .. }
-            | Request::LockQuery { .. } => false,
-            Request::ChangeMembers(_)
-            | Request::Transfer { .. }
-            | Request::Put { .. }
-            | Request::Delete { .. }
-            | Request::DeleteRange { .. }
-            | Request::CompareAndSet { .. }
-            | Request::Transaction { .. }
-            | Request::Compact { .. }
-            | Request::JumpAhead { .. }
-            | Request::KeepPlace { .. }
-            | Request::SessionOpen { .. }
-            | Request::SessionKeepAlive { .. }
-            | Request::SessionClose { .. }
-            | Request::LockAcquire { .. }
-            | Request::LockClaim { .. }
-            | Request::LockRelease { .. } => true,
-        }
+                | Request::Status
+                | Request::Members
+                | Request::Survey
+                | Request::Get { .. }
+                | Request::Range { .. }
+                | Request::Figures
+                | Request::GetAt { .. }
+                | Request::Scan(_)
+                | Request::Count { .. }
+                | Request::History { .. }
+                | Request::Watch(_)
+                | Request::Readers { .. }
+                | Request::Locks { .. }
+                | Request::LockQuery { .. }
+        )
     }
 
     /// Returns the outcome to report if the call fails now without a response. The outcome is

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use protocol::{
     Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Header, IfNotLeader,
-    LogResponse, Request, Response, StreamResponse, Welcome, frame, kind,
+    LogResponse, Request, Response, StreamResponse, frame, kind,
 };
 
 use super::class::Class;
@@ -12,6 +12,7 @@ use super::conn::{Phase, SentKind};
 use super::logs::envelope;
 use super::{ConnId, Core, Micros, Pending, Role, Ticket};
 use crate::Error;
+use crate::connection::decode_welcome;
 
 /// The timeout of the status request that discovers the other nodes, in microseconds.
 const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
@@ -25,7 +26,7 @@ impl Core {
     /// Handles the first message on a connection. It is either the node's `Welcome` or a rejection
     /// of the handshake.
     pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, kind: u8, body: &[u8]) {
-        let mut welcome = Welcome::decode(kind, Bytes::copy_from_slice(body));
+        let mut welcome = decode_welcome(kind, Bytes::copy_from_slice(body));
         if let Ok(Err(refusal)) = &mut welcome {
             self.login_grace.review(now, refusal);
         }

@@ -254,7 +254,7 @@ impl World {
         let mut frame = frame::decode(&mut wire, self.core.body_bytes_max(conn)).unwrap().unwrap();
         let conn = conn_of(frame.header.request_id).unwrap_or(conn);
         frame.header.request_id &= u64::from(u32::MAX);
-        self.core.received(self.now, conn, frame);
+        self.core.received(self.now, conn, &frame);
         self.drain_outputs();
     }
 
@@ -737,7 +737,7 @@ fn call_fails_when_every_node_permanently_rejects_client() {
     let error = world.result(call).expect_err("every node rejected the client");
     assert_eq!(error.code(), ErrorCode::UnsupportedVersion);
     assert_eq!(error.certainty(), Certainty::NotDone);
-    assert!(error.to_string().starts_with("b:1: no "), "{error}");
+    assert!(error.to_string().starts_with("b:1: no; if the node is older"), "{error}");
 
     let later = world.call(put(), 5_000 * MS);
     let first = world.next_link();

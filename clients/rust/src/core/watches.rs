@@ -302,7 +302,7 @@ impl Core {
         id: WatchId,
     ) {
         self.stop_progress_poll(id);
-        let is_stream = self.conn(conn).accepts_stream();
+        let is_stream = self.conn(conn).accepts_stream(self.streams_max);
         let watch = self.watches.get_mut(id);
         let wants_progress = watch.wants_progress;
         // The response to a non-waiting poll is linearizable, so it serves a progress request.

@@ -29,8 +29,6 @@ pub(crate) fn acquire_timeout(wait: Wait, timeout: Timeout) -> Timeout {
 
 /// Options for acquiring locks. The default is an exclusive lock without a lock delay (a period for
 /// which the lock stays unavailable after its holder's session expires).
-///
-/// Other options require protocol version 3.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct LockOptions {

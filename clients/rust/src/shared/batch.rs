@@ -33,8 +33,6 @@ pub(super) struct Batches {
 
 struct Batch {
     unfed: vec::IntoIter<Request>,
-    /// The ascending indexes of the transactions that append records.
-    appends: Vec<usize>,
     /// The session of the batch's writes.
     session: Option<SessionKey>,
     timeout: Timeout,
@@ -49,18 +47,16 @@ struct Batch {
 
 impl Shared {
     /// Runs `requests`, and returns their results in the same order. Dropping the future abandons
-    /// all of them. `appends` has the ascending indexes of the transactions that append records.
+    /// all of them.
     pub(crate) async fn call_all(
         &self,
         requests: Vec<Request>,
-        appends: Vec<usize>,
         session: Option<SessionKey>,
         timeout: Timeout,
     ) -> impl Iterator<Item = Result<Response>> + use<> {
         let count = requests.len();
         let batch = Batch {
             unfed: requests.into_iter(),
-            appends,
             session,
             timeout,
             tickets: Vec::with_capacity(count),
@@ -204,8 +200,7 @@ impl Batch {
         for request in self.unfed.by_ref().take(count) {
             let session = self.session.filter(|_| request.origin().is_some());
             let call = Call { session, ..Call::to_leader(request, deadline) };
-            let is_append = self.appends.binary_search(&self.tickets.len()).is_ok();
-            let ticket = core.submit_unsent(now, call, CallOptions { is_append, ..options });
+            let ticket = core.submit_unsent(now, call, options);
             submitted(ticket, self.tickets.len());
             self.tickets.push(ticket);
             self.results.push(None);

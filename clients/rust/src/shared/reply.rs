@@ -85,8 +85,7 @@ impl State {
         let Submission { request, session, target, timeout, kind } = submission;
         let is_control =
             matches!(kind, CallKind::Urgent) && payload_bytes(&request) <= CONTROL_BYTES_MAX;
-        let (adapts, is_append) = (timeout.adapts, matches!(kind, CallKind::Append));
-        let options = CallOptions { submitted_at: began, adapts, is_control, is_append };
+        let options = CallOptions { submitted_at: began, adapts: timeout.adapts, is_control };
         let call = Call { request, session, target, deadline: timeout.deadline(began) };
         let ticket = self.core.submit_unsent(now, call, options);
         if let CallKind::Log(log) = kind {

@@ -25,8 +25,6 @@ pub(crate) enum CallKind {
     Regular,
     /// The request bypasses the queue of data requests, as session and lock requests do.
     Urgent,
-    /// The request is a transaction that appends records.
-    Append,
     /// The call sends this log request. Its `Submission::request` is only a placeholder.
     Log(Box<LogRequest>),
 }

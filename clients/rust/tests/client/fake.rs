@@ -61,9 +61,8 @@ pub(crate) struct State {
     paused: Option<Vec<(u64, Request, mpsc::UnboundedSender<BytesMut>)>>,
     history: history::History,
     pub(crate) watches: watches::Watches,
-    /// The highest protocol version that the fake node accepts on new connections; `None` for no
-    /// limit.
-    version_max: Option<u16>,
+    /// Whether the node refuses every hello, as release 0.1.5 does.
+    is_too_old: bool,
     next_session: u64,
     /// The cached responses of each session, by sequence number.
     pub(crate) sessions: BTreeMap<u64, BTreeMap<u64, Response>>,
@@ -129,14 +128,8 @@ impl Fake {
         self.shared.state().fault = Some(fault);
     }
 
-    /// Limits the protocol version of future connections.
-    pub(crate) fn set_version_max(&self, version: u16) {
-        self.shared.state().version_max = Some(version);
-    }
-
-    /// Limits the keys in each page of a scan.
-    pub(crate) fn set_page_keys_max(&self, keys: usize) {
-        self.shared.state().history.page_keys_max = Some(keys);
+    pub(crate) fn speak_only_version_9(&self) {
+        self.shared.state().is_too_old = true;
     }
 
     /// Postpones all puts, transactions and scans.
@@ -203,9 +196,9 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     stream.set_nodelay(true).unwrap();
     let mut input = BytesMut::new();
     let (reply_to, mut replies) = mpsc::unbounded_channel::<BytesMut>();
-    let Some(version) = handshake(&shared, &mut stream, &mut input).await else {
+    if handshake(&shared, &mut stream, &mut input).await.is_none() {
         return;
-    };
+    }
     let (mut read, mut write) = stream.into_split();
     let writer = tokio::spawn(async move {
         while let Some(bytes) = replies.recv().await {
@@ -218,7 +211,6 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
         while let Some(frame) = frame::decode(&mut input, u32::MAX).unwrap() {
             let (kind, id) = (frame.header.kind, frame.header.request_id);
             if StreamRequest::has_kind(kind) {
-                assert!(version >= StreamRequest::SINCE);
                 shared.answer_stream(
                     id,
                     StreamRequest::decode(kind, frame.body).unwrap(),
@@ -246,15 +238,19 @@ async fn handshake(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut
         }
         stream.read_buf(input).await.ok().filter(|read| *read > 0)?;
     };
-    let mut hello = Hello::decode(frame.header.kind, frame.body).unwrap();
-    hello.version_max = hello.version_max.min(shared.state().version_max.unwrap_or(u16::MAX));
+    let hello = Hello::decode(frame.header.kind, frame.body).unwrap();
     let mut out = BytesMut::new();
     let garbage = shared.state().fault.take_if(|fault| *fault == Fault::GarbageHandshake);
     if garbage.is_some() {
         stream.write_all(b"220 mail ready\r\n").await.ok()?;
         return None;
     }
-    let accepted = hello.accept(CLUSTER);
+    let accepted = if shared.state().is_too_old {
+        let message = "the client speaks protocol versions 10 to 11, but this server speaks 1 to 9";
+        Err(protocol::Error::not_done(ErrorCode::UnsupportedVersion, message))
+    } else {
+        hello.accept(CLUSTER)
+    };
     match accepted.clone() {
         Ok(version) => {
             shared.state().connections += 1;
@@ -463,15 +459,16 @@ impl State {
                 let revision = Stat { name: "revision".to_owned(), value: self.revision };
                 Some(Response::Figures(vec![revision]))
             }
-            about_a_revision @ (Request::Compact { .. }
+            Request::Compact { .. }
             | Request::GetAt { .. }
             | Request::Scan(_)
             | Request::Count { .. }
-            | Request::History { .. }) => {
-                let answer = self.history.answer(about_a_revision, self.revision);
+            | Request::History { .. } => {
+                let answer = self.history.answer(request, self.revision);
                 Some(answer.unwrap_or_else(Response::Error))
             }
             Request::Status | Request::Range { .. } => unreachable!("handled by the caller"),
+            _ => unreachable!("the fake node knows every request"),
         }
     }
 

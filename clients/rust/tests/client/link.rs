@@ -144,7 +144,7 @@ impl World {
             }
             for (conn, frame) in self.down.carry(self.bytes_per_ms) {
                 match frame {
-                    Some(frame) => self.core.received(self.now, conn, frame),
+                    Some(frame) => self.core.received(self.now, conn, &frame),
                     None => self.core.progressed(self.now, conn),
                 }
             }

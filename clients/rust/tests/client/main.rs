@@ -9,7 +9,6 @@ mod fake;
 mod link;
 mod load;
 mod node;
-mod public_names;
 
 use std::fs;
 use std::path::PathBuf;

@@ -5,7 +5,6 @@ mod cancellation;
 mod drafts;
 mod ergonomics;
 mod lifetimes;
-mod records;
 
 use std::time::Duration;
 
@@ -365,12 +364,16 @@ async fn large_value_crosses_slow_link_in_both_directions() {
 }
 
 #[tokio::test]
-async fn keep_place_is_an_alias_of_commit_offset() {
+async fn client_tells_the_user_to_upgrade_an_old_node() {
     let node = Fake::leader().await;
-    let client = client(&[&node]);
-    let error = client.commit_offset("indexer", 1).await.expect_err("the fake has no change feed");
-    assert_eq!(error.code(), ErrorCode::UpgradePending);
-    assert_eq!(client.keep_place("indexer", 1).await, Err(error));
+    node.speak_only_version_9();
+    let through_client = client(&[&node]).get("k").await.unwrap_err();
+    let direct = Connection::connect(&node.addr(), &Hello::new("test")).await.unwrap_err();
+    for error in [through_client, direct] {
+        assert_eq!(error.code(), ErrorCode::UnsupportedVersion);
+        assert_eq!(error.certainty(), Certainty::NotDone);
+        assert!(error.to_string().contains("0.1.6, stop all nodes and upgrade them"), "{error}");
+    }
 }
 
 /// Polls `Watcher::next` until the node has registered the watch, then cancels the call. The watch
@@ -398,15 +401,14 @@ async fn catch_up(watcher: &mut Watcher) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn watcher_sees_each_event_once_while_the_protocol_version_changes() {
+async fn watcher_sees_each_event_once_across_connections() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let session = client.session(TTL, "writer").await.unwrap();
     let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
     start_waiting(&node, &mut watcher).await;
     let mut written = Vec::new();
-    for version in [3, 4, 3, 4] {
-        node.set_version_max(version);
+    for _ in 0..4 {
         node.inject(Fault::ApplyAndDisconnect);
         for _ in 0..20 {
             written.push(session.put("k", "v").await.unwrap());
@@ -417,22 +419,19 @@ async fn watcher_sees_each_event_once_while_the_protocol_version_changes() {
 }
 
 #[tokio::test]
-async fn progress_advances_an_idle_watcher_in_both_versions() {
-    for version in [3, 4] {
-        let node = Fake::leader().await;
-        node.set_version_max(version);
-        let client = client(&[&node]);
-        let mut watcher = client.mirror(KeyRange::key("k"));
+async fn progress_advances_an_idle_watcher() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let mut watcher = client.mirror(KeyRange::key("k"));
+    assert_eq!(catch_up(&mut watcher).await, []);
+    for _ in 0..3 {
+        let revision = client.put("k", "v").await.unwrap();
+        assert_eq!(catch_up(&mut watcher).await, [revision]);
+        let other = client.put("other", "v").await.unwrap();
         assert_eq!(catch_up(&mut watcher).await, []);
-        for _ in 0..3 {
-            let revision = client.put("k", "v").await.unwrap();
-            assert_eq!(catch_up(&mut watcher).await, [revision]);
-            let other = client.put("other", "v").await.unwrap();
-            assert_eq!(catch_up(&mut watcher).await, []);
-            assert_eq!(watcher.upto(), Some(other.into()));
-        }
-        node.until(|state| state.watches.len() == 1).await;
+        assert_eq!(watcher.upto(), Some(other.into()));
     }
+    node.until(|state| state.watches.len() == 1).await;
 }
 
 #[tokio::test]

@@ -254,17 +254,7 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             let leader = client.observe(field("name")).next().await?;
             leader.map_or(Value::Null, |leader| text_json(&leader.value))
         }
-        "append" => json!(client.append(field("prefix"), field("value")).await?),
-        "records" => {
-            let (mut records, mut values) = (client.records(field("prefix"), 0), Vec::new());
-            while (values.len() as u64) < number(&request["count"]) {
-                values.extend(records.next().await?.iter().map(|record| text_json(&record.value)));
-            }
-            values.into()
-        }
-        "trim_records" => {
-            json!(client.trim_records(field("prefix"), number(&request["before"])).await?)
-        }
+        "put_numbered" => json!(client.put_numbered(field("prefix"), field("value")).await?),
         "logs" => {
             client.logs(keys(request)).await?.iter().map(|log| text_json(&log.name)).collect()
         }
@@ -297,6 +287,7 @@ async fn on_session(session: Session, operation: &str, request: &Value) -> Resul
             json!(session.put_ephemeral(field("key"), field("value")).await?)
         }
         "put" => json!(session.put(field("key"), field("value")).await?),
+        "put_numbered" => json!(session.put_numbered(field("prefix"), field("value")).await?),
         "delete" => json!(session.delete(field("key")).await?.deleted),
         "compare_and_set" => {
             let (expect, value) = swap(request);
@@ -535,6 +526,7 @@ fn results_json(results: Vec<OperationResult>) -> Value {
         OperationResult::Deleted(count) => json!(count),
         OperationResult::Added(number) => json!(number),
         OperationResult::Read { items, .. } => items_json(items),
+        _ => panic!("unknown result"),
     };
     results.into_iter().map(result_json).collect()
 }

@@ -58,13 +58,16 @@ pub async fn serve(
     }
     let hello =
         first.as_ref().ok().and_then(|it| Hello::decode(it.header.kind, it.body.clone()).ok());
-    let version =
-        hello.as_ref().map(|it| it.version_max).filter(|it| *it < protocol::PROTOCOL_VERSION);
+    let version = hello.as_ref().map(Hello::common_version).transpose();
     let name = hello.map_or_default(|hello| hello.client);
-    let caller = match &first {
+    let caller = match (&first, &version) {
+        // The version comes first, because no credentials can help a client of another release.
+        (_, Err(error)) => Err(error.clone()),
         // Boxed, so that the task does not keep the login's memory for the whole connection.
-        Ok(frame) => Box::pin(log_in(&service, &stream, frame.body.clone(), &name, &slot)).await,
-        Err(_) => Ok(Caller::Nobody),
+        (Ok(frame), Ok(_)) => {
+            Box::pin(log_in(&service, &stream, frame.body.clone(), &name, &slot)).await
+        }
+        (Err(_), Ok(_)) => Ok(Caller::Nobody),
     };
     let welcome = |hello: &_| match &caller {
         Ok(_) => service.welcome(hello),
@@ -75,7 +78,7 @@ pub async fn serve(
     }
     let mut connection = Connection::new(&service, caller.unwrap_or_default(), input);
     connection.set_client_name(&name);
-    connection.dispatcher.sink_mut().version = version;
+    connection.dispatcher.sink_mut().version = version.ok().flatten();
     connection.dispatcher.set_source(source_of(&stream));
     Box::new(Task { connection, stream, slot: slot.handle().clone() }).run().await
 }

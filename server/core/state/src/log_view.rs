@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use protocol::{
     ConsumerStatus, CursorKind, Fingerprint, KeyRange, LogStatus, ProducerStatus, RetentionChange,
-    record_position,
+    key_number,
 };
 
 use crate::hash::low_word;
@@ -359,6 +359,6 @@ pub(crate) fn inline(item: &Item) -> &[u8] {
 
 fn batch_ref<'a>(key: &[u8], batch: &'a Item, mark: &Item) -> Option<BatchRef<'a>> {
     let (_, digits) = key.split_last_chunk::<{ protocol::SEQUENTIAL_DIGITS }>()?;
-    let position = record_position(b"", digits).filter(|it| i64::try_from(*it).is_ok())?;
+    let position = key_number(b"", digits).filter(|it| i64::try_from(*it).is_ok())?;
     Some(BatchRef { position, item: batch.to_ref(), mark: Mark::decode(inline(mark))? })
 }

@@ -29,7 +29,7 @@ pub use log_writer::encode_log_write;
 pub use page_check::PageCheck;
 pub(crate) use page_check::PageTerms;
 use parts::Parts;
-pub use writer::{OperationWriter, encode_appends, encode_operations};
+pub use writer::{OperationWriter, encode_operations};
 
 /// The maximum nesting depth of the `if` operations in a transaction.
 pub const TRANSACTION_DEPTH_MAX: u32 = 128;

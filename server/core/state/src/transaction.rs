@@ -12,7 +12,7 @@ use std::ops::Deref;
 use engine::tree::Hint;
 use protocol::{
     Condition, Expiry, Lifetime, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
-    TRANSACTION_RANGE_VALUES_MAX, record_position,
+    TRANSACTION_RANGE_VALUES_MAX, key_number,
 };
 use smallvec::SmallVec;
 
@@ -550,7 +550,7 @@ impl Execution<'_, '_> {
     /// that its put needs no search.
     fn has_record_from(&mut self, key: &[u8]) -> bool {
         let next = self.edit.keys().seek_from(key, &mut self.transaction.hint);
-        next.is_some_and(|next| record_position(prefix_of(key), &next.bytes()).is_some())
+        next.is_some_and(|next| key_number(prefix_of(key), &next.bytes()).is_some())
     }
 
     fn put_with_lease(

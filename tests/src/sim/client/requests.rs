@@ -177,11 +177,7 @@ impl Client {
         let abandons =
             self.random.chance(self.plan.abandon_ppm) && self.phase == ClientPhase::Working;
         let abandon_us = abandons.then(|| now_us + self.random.skewed(&(100..=200_000)));
-        let ticket = if matches!(request_kind, RequestKind::Number { is_append: true, .. }) {
-            self.core.submit_append(Micros(now_us), call)
-        } else {
-            self.core.submit(Micros(now_us), call)
-        };
+        let ticket = self.core.submit(Micros(now_us), call);
         if let Some(worker) = self.workers.get_mut(at) {
             worker.in_flight = Some(InFlight { ticket, request_kind, abandon_us });
         }
@@ -304,10 +300,10 @@ impl Client {
         let ttl_ms = self.random.within(&TTL_MS);
         let Some(worker) = self.workers.get(at) else { return };
         let (call_ns, register) = (recorder.stamp(ctx.now_us()), worker.granted.clone());
-        let (is_append, life) = (ttl_ms % 2 == 1, worker.life(ttl_ms));
-        let puts = if is_append {
+        let (is_numbered, life) = (ttl_ms % 2 == 1, worker.life(ttl_ms));
+        let puts = if is_numbered {
             let values = recorder.appends.begin(call_ns);
-            values.map(|value| Operation::put_sequential(life, RECORD_PREFIX, value)).to_vec()
+            values.map(|value| Operation::put_numbered(life, RECORD_PREFIX, value)).to_vec()
         } else {
             vec![Operation::put_sequential(life, SEQUENTIAL_PREFIX, "sim")]
         };
@@ -319,7 +315,7 @@ impl Client {
         let request = Request::Transaction { origin: Origin::NONE, operations };
         let (session, target) = (worker.session_of(&request), Target::Leader);
         let call = Call { request, session, target, deadline: Micros(deadline_us) };
-        self.submit(at, call, RequestKind::Number { call_ns, register, is_append }, ctx);
+        self.submit(at, call, RequestKind::Number { call_ns, register }, ctx);
     }
 
     /// Sends the next request of the `state` profile's workload, which checks transactions and

@@ -1,8 +1,8 @@
 //! A client that watches a key or a range through any node, and resumes from its last position
 //! after any failure.
 //!
-//! Most watchers open a watch in the client core, which uses a stream or, on protocol version 3,
-//! long polls. The other watchers send their own polls.
+//! Most watchers open a watch in the client core, which uses a stream or long polls. The other
+//! watchers send their own polls.
 
 use std::ops::RangeInclusive;
 

@@ -64,7 +64,7 @@ pub(super) enum RequestKind {
     Locks(Vec<PendingOp>),
     /// A transaction that creates a sequential key. It may also write a lock's token to a fencing
     /// register, which is a key that rejects lower tokens.
-    Number { call_ns: u64, register: Option<(String, u64)>, is_append: bool },
+    Number { call_ns: u64, register: Option<(String, u64)> },
     /// A range read of the keys that the single-key operations use.
     Range { call_ns: u64 },
     /// A stale or historical read of one key.
@@ -377,7 +377,7 @@ impl Worker {
             {
                 let position = |result: &OperationResult| {
                     let OperationResult::Created(key) = result else { return None };
-                    protocol::record_position(RECORD_PREFIX.as_bytes(), key)
+                    protocol::key_number(RECORD_PREFIX.as_bytes(), key)
                 };
                 let positions: Vec<u64> = results.iter().filter_map(position).collect();
                 recorder.appends.acknowledge(when, *revision, positions);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use client::{Client, Consistency, ErrorCode, KeyRange, Scan};
 use data_encoding::HEXLOWER;
 use kit::cluster::Cluster;
-use protocol::{Event, Request, Response, Watch, record_key};
+use protocol::{Event, Request, Response, Watch, numbered_key};
 use serde::Deserialize;
 use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 
@@ -135,7 +135,7 @@ impl Sample {
 
     fn check_records(&self, keys: &[Key]) {
         for (prefix, records) in &self.state.records {
-            let name = |position| HEXLOWER.encode(&record_key(prefix.as_bytes(), position));
+            let name = |position| HEXLOWER.encode(&numbered_key(prefix.as_bytes(), position));
             let expected: Vec<_> = records.iter().map(|it| (name(it.0), &it.1)).collect();
             let found: Vec<_> = with_prefix(keys, prefix).map(|it| (it.0.clone(), &it.1)).collect();
             assert_eq!(found, expected, "records of {prefix}");
@@ -174,7 +174,7 @@ impl Sample {
 
     /// Appends to the log without records, where only the counter can prevent a reused position.
     async fn check_next_position(&self, client: &Client) {
-        let position = client.append("emptied/", "new").await.unwrap();
+        let position = client.put_numbered("emptied/", "new").await.unwrap();
         assert!(position > self.last_position, "position {position} is reused");
     }
 }

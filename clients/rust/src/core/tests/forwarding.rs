@@ -153,21 +153,3 @@ fn requests_are_not_forwarded_to_just_failed_leader() {
         }
     }
 }
-
-#[test]
-fn older_node_is_not_asked_to_forward() {
-    let mut world = World::new(&["a:1"]);
-    world.version = 2;
-    world.call(put(), 5_000 * MS);
-    world.welcome("a:1", 1, Some((2, "b:1")));
-    for _ in 0..100 {
-        if world.links.contains_key("b:1") {
-            world.break_link("b:1");
-        }
-        while world.has_request("a:1") {
-            let refused = not_leader(Some((2, "b:1")));
-            assert_eq!(answer_next(&mut world, "a:1", &refused), IfNotLeader::Refuse);
-        }
-        world.advance(10 * MS);
-    }
-}

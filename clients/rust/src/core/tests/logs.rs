@@ -124,10 +124,11 @@ fn only_a_write_that_stores_nothing_may_use_the_reserve_for_deletes() {
 }
 
 #[test]
-fn older_node_gets_no_request_for_a_log() {
+fn node_of_version_10_gets_no_request_of_version_11() {
     let mut world = World::new(&["a:1"]);
-    world.version = 9;
-    let ticket = world.call_log(read(false), None);
+    world.version = 10;
+    let open_at = LogAction::OpenAt { name: "billing".into(), position: 1 };
+    let ticket = world.call_log(write([open_at]), None);
     world.welcome("a:1", 1, None);
     assert_eq!(world.result(ticket).unwrap_err().code(), ErrorCode::UnsupportedVersion);
     assert!(world.log_requests.is_empty());

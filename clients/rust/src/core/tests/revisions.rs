@@ -11,11 +11,11 @@ fn scan() -> Scan {
 #[test]
 fn request_unsupported_by_node_is_not_sent() {
     let mut world = World::new(&["a:1"]);
-    world.version = 2;
-    let from_leader = world.call(Request::Scan(scan()), 5_000 * MS);
+    world.version = 10;
+    let from_leader = world.call(Request::Survey, 5_000 * MS);
     let target = Target::Endpoint("a:1".to_owned());
     let deadline = world.now.plus(5_000 * MS);
-    let from_node = Call { target, ..Call::to_leader(Request::Figures, deadline) };
+    let from_node = Call { target, ..Call::to_leader(Request::Survey, deadline) };
     let from_node = world.submit(from_node);
     let known = world.call(get(), 5_000 * MS);
     world.welcome("a:1", 1, None);
@@ -24,7 +24,7 @@ fn request_unsupported_by_node_is_not_sent() {
         assert_eq!(error.code(), ErrorCode::UnsupportedVersion);
         assert_eq!(error.certainty(), Certainty::NotDone);
         let message = error.to_string();
-        assert!(message.contains("version 2") && message.contains("version 3"), "{message}");
+        assert!(message.contains("version 10") && message.contains("version 11"), "{message}");
     }
     let got = Response::Get { revision: 2, item: None };
     assert_eq!(world.answer("a:1", got.clone()), get(), "only the get was sent");

@@ -7,6 +7,9 @@ use crate::core::{WatchId, WatchOutput, WatchSpec};
 
 const ID: WatchId = WatchId(1);
 const TIMEOUT_MS: u64 = 5_000;
+/// The limits on streams under which a watch uses a stream, and long polls.
+const STREAM: usize = usize::MAX;
+const POLLS: usize = 0;
 
 /// A `WatchOutput` reduced to its revisions or error code, for comparison.
 #[derive(PartialEq, Eq, Debug)]
@@ -49,9 +52,9 @@ fn error(code: ErrorCode) -> Response {
 
 impl World {
     /// Creates a client of a two-node cluster, and opens a watch on node 1.
-    fn with_watch(version: u16, spec: WatchSpec) -> World {
+    fn with_watch(streams_max: usize, spec: WatchSpec) -> World {
         let mut world = World::new(&["a:1", "b:1"]);
-        world.version = version;
+        world.core.set_streams_max(streams_max);
         world.core.open_watch(world.now, ID, spec);
         world.drain_outputs();
         world.welcome("a:1", 1, None);
@@ -79,10 +82,10 @@ impl World {
         id
     }
 
-    /// Checks that `watch` has arrived at `addr` as a stream or, on version 3, as a poll.
+    /// Checks that `watch` has arrived at `addr` as a stream, or as a poll if streams are off.
     #[track_caller]
     fn expect_watch(&mut self, addr: &str, watch: Watch) -> u64 {
-        if self.version >= StreamRequest::SINCE {
+        if self.core.streams_max == STREAM {
             self.expect_stream_request(addr, &StreamRequest::Open(watch))
         } else {
             self.expect_poll(addr, watch)
@@ -111,10 +114,10 @@ impl World {
     }
 
     /// Advances the clock until the core connects to `addr`, and completes the handshake.
-    fn await_connection(&mut self, addr: &str, version: u16) {
+    fn await_connection(&mut self, addr: &str, streams_max: usize) {
         for _ in 0..3_000 {
             if self.links.contains_key(addr) {
-                self.version = version;
+                self.core.set_streams_max(streams_max);
                 return self.welcome(addr, 2, None);
             }
             self.advance(MS);
@@ -187,7 +190,7 @@ impl World {
 
 #[test]
 fn stream_delivers_many_batches_for_one_request() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.answer_to("a:1", stream, &events(&[6, 7], 7));
     world.answer_to("a:1", stream, &events(&[], 9));
@@ -197,19 +200,19 @@ fn stream_delivers_many_batches_for_one_request() {
 }
 
 #[test]
-fn watch_resumes_from_its_position_across_protocol_versions() {
-    let mut world = World::with_watch(4, spec());
+fn watch_resumes_from_its_position_between_a_stream_and_polls() {
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.answer_to("a:1", stream, &events(&[6], 6));
     world.break_link("a:1");
 
-    world.await_connection("b:1", 3);
+    world.await_connection("b:1", POLLS);
     let poll = world.expect_poll("b:1", retry_after(6));
     world.answer_to("b:1", poll, &events(&[7], 8));
     world.expect_poll("b:1", watch_after(8));
     world.break_link("b:1");
 
-    world.await_connection("a:1", 4);
+    world.await_connection("a:1", STREAM);
     world.expect_watch("a:1", retry_after(8));
     assert_eq!(world.seen(), [Seen::Events(vec![6], 6), Seen::Events(vec![7], 8)]);
 }
@@ -217,12 +220,12 @@ fn watch_resumes_from_its_position_across_protocol_versions() {
 #[test]
 fn stream_moves_to_another_node_after_a_retryable_error() {
     for is_connection_error in [false, true] {
-        let mut world = World::with_watch(4, spec());
+        let mut world = World::with_watch(STREAM, spec());
         let stream = world.expect_open("a:1", 5);
         world.answer_to("a:1", stream, &events(&[], 9));
         let id = if is_connection_error { 0 } else { stream };
         world.answer_to("a:1", id, &error(ErrorCode::ShuttingDown));
-        world.await_connection("b:1", 4);
+        world.await_connection("b:1", STREAM);
         world.advance(100 * MS);
         world.expect_watch("b:1", retry_after(9));
         assert_eq!(world.seen(), [Seen::Events(vec![], 9)]);
@@ -231,7 +234,7 @@ fn stream_moves_to_another_node_after_a_retryable_error() {
 
 #[test]
 fn final_error_closes_the_watch() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.answer_to("a:1", stream, &error(ErrorCode::Compacted));
     assert_eq!(world.seen(), [Seen::Failed(ErrorCode::Compacted)]);
@@ -243,7 +246,7 @@ fn final_error_closes_the_watch() {
 #[test]
 fn closed_watch_cancels_its_stream_and_ignores_late_frames() {
     for last in [events(&[6], 6), error(ErrorCode::Compacted)] {
-        let mut world = World::with_watch(4, spec());
+        let mut world = World::with_watch(STREAM, spec());
         let stream = world.expect_open("a:1", 5);
         world.core.close_watch(world.now, ID);
         world.drain_outputs();
@@ -257,7 +260,7 @@ fn closed_watch_cancels_its_stream_and_ignores_late_frames() {
 
 #[test]
 fn failed_cancel_closes_the_connection() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.core.close_watch(world.now, ID);
     world.drain_outputs();
@@ -269,7 +272,7 @@ fn failed_cancel_closes_the_connection() {
 #[test]
 fn full_buffer_cancels_the_stream_until_half_of_it_is_consumed() {
     // Each batch of events counts as 283 bytes, so the third batch exceeds the 600-byte buffer.
-    let mut world = World::with_watch(4, WatchSpec { buffer_bytes_max: 600, ..spec() });
+    let mut world = World::with_watch(STREAM, WatchSpec { buffer_bytes_max: 600, ..spec() });
     let stream = world.expect_open("a:1", 5);
     for revision in 6..=9 {
         world.answer_to("a:1", stream, &events(&[revision], revision));
@@ -288,7 +291,7 @@ fn full_buffer_cancels_the_stream_until_half_of_it_is_consumed() {
 
 #[test]
 fn full_buffer_pauses_polling_without_a_timeout() {
-    let mut world = World::with_watch(3, WatchSpec { buffer_bytes_max: 100, ..spec() });
+    let mut world = World::with_watch(POLLS, WatchSpec { buffer_bytes_max: 100, ..spec() });
     world.answer("a:1", events(&[6], 6));
     world.advance(100_000 * MS);
     assert!(world.has_no_requests("a:1"));
@@ -299,7 +302,7 @@ fn full_buffer_pauses_polling_without_a_timeout() {
 
 #[test]
 fn silent_stream_times_out_although_its_node_answers_pings() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.idle(30_000);
     world.answer_to("a:1", stream, &events(&[], 5));
@@ -313,8 +316,8 @@ fn silent_stream_times_out_although_its_node_answers_pings() {
 /// Regression: the 31 s for which a node may leave a watch without a response delayed the failure.
 #[test]
 fn watch_fails_one_timeout_after_losing_its_connection() {
-    for (version, idle_ms) in [(4, 0), (4, 20_000), (3, 0), (3, 20_000)] {
-        let mut world = World::with_watch(version, spec());
+    for (streams_max, idle_ms) in [(STREAM, 0), (STREAM, 20_000), (POLLS, 0), (POLLS, 20_000)] {
+        let mut world = World::with_watch(streams_max, spec());
         world.expect_watch("a:1", watch_after(5));
         world.idle(idle_ms);
         world.outage(TIMEOUT_MS - 1);
@@ -339,8 +342,8 @@ fn watch_that_cannot_connect_fails_after_the_timeout() {
 /// Regression: a watch that every node rejected failed 31 s after its timeout.
 #[test]
 fn repeated_rejections_do_not_extend_the_timeout() {
-    for version in [4, 3] {
-        let mut world = World::with_watch(version, spec());
+    for streams_max in [STREAM, POLLS] {
+        let mut world = World::with_watch(streams_max, spec());
         world.reject_requests(TIMEOUT_MS - 1);
         assert_eq!(world.seen(), []);
         world.reject_requests(1);
@@ -352,8 +355,8 @@ fn repeated_rejections_do_not_extend_the_timeout() {
 /// while the new node was waiting for events.
 #[test]
 fn idle_watch_survives_failovers_that_complete_within_the_timeout() {
-    for version in [4, 3] {
-        let mut world = World::with_watch(version, spec());
+    for streams_max in [STREAM, POLLS] {
+        let mut world = World::with_watch(streams_max, spec());
         world.expect_watch("a:1", watch_after(5));
         world.idle(30_000);
         for addr in ["b:1", "a:1"] {
@@ -363,7 +366,7 @@ fn idle_watch_survives_failovers_that_complete_within_the_timeout() {
             world.answer_to(addr, retry, &events(&[], 5));
             assert_eq!(world.seen(), [Seen::Events(vec![], 5)]);
         }
-        if version == 3 {
+        if streams_max == POLLS {
             world.expect_poll("a:1", watch_after(5));
         }
         world.idle(31_000);
@@ -373,7 +376,7 @@ fn idle_watch_survives_failovers_that_complete_within_the_timeout() {
 
 #[test]
 fn retry_does_not_answer_a_later_progress_request() {
-    let mut world = World::with_watch(3, spec());
+    let mut world = World::with_watch(POLLS, spec());
     world.end_outage_at("b:1");
     let retry = world.expect_poll("b:1", retry_after(5));
     world.request_progress();
@@ -386,7 +389,7 @@ fn retry_does_not_answer_a_later_progress_request() {
 
 #[test]
 fn active_stream_notices_a_silent_node_within_about_a_second() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.idle(10_000);
     world.answer_to("a:1", stream, &events(&[6], 6));
@@ -415,7 +418,7 @@ fn streams_leave_room_for_polls_and_other_calls() {
 
 #[test]
 fn progress_follows_the_events_before_it_and_moves_the_position() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.request_progress();
     world.request_progress();
@@ -427,14 +430,14 @@ fn progress_follows_the_events_before_it_and_moves_the_position() {
     let expected = [Seen::Events(vec![6], 6), Seen::Progress(9), Seen::Events(vec![], 9)];
     assert_eq!(world.seen(), expected);
     world.break_link("a:1");
-    world.await_connection("b:1", 4);
+    world.await_connection("b:1", STREAM);
     world.expect_watch("b:1", retry_after(9));
     assert!(world.has_no_requests("b:1"));
 }
 
 #[test]
 fn progress_of_a_canceled_stream_is_requested_again() {
-    let mut world = World::with_watch(4, WatchSpec { buffer_bytes_max: 100, ..spec() });
+    let mut world = World::with_watch(STREAM, WatchSpec { buffer_bytes_max: 100, ..spec() });
     let stream = world.expect_open("a:1", 5);
     world.request_progress();
     let stale = world.expect_stream_request("a:1", &StreamRequest::Progress);
@@ -450,13 +453,13 @@ fn progress_of_a_canceled_stream_is_requested_again() {
 
 #[test]
 fn rejected_progress_request_moves_with_its_stream() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.request_progress();
     let progress = world.expect_stream_request("a:1", &StreamRequest::Progress);
     world.answer_to("a:1", progress, &error(ErrorCode::Unavailable));
     world.expect_stream_request("a:1", &StreamRequest::Cancel { stream });
-    world.await_connection("b:1", 3);
+    world.await_connection("b:1", POLLS);
     let poll = world.expect_poll("b:1", Watch { wait: false, ..watch_after(5) });
     world.answer_to("b:1", poll, &events(&[6], 9));
     assert_eq!(world.seen(), [Seen::Events(vec![6], 9), Seen::Progress(9)]);
@@ -474,8 +477,8 @@ fn unanswered_progress_request_fails_after_the_timeout() {
 }
 
 #[test]
-fn progress_on_version_3_keeps_the_long_poll() {
-    let mut world = World::with_watch(3, spec());
+fn progress_without_a_stream_keeps_the_long_poll() {
+    let mut world = World::with_watch(POLLS, spec());
     let waiting = world.expect_poll("a:1", watch_after(5));
     world.request_progress();
     let poll = world.expect_poll("a:1", Watch { wait: false, keys_only: true, ..watch_after(5) });
@@ -486,8 +489,8 @@ fn progress_on_version_3_keeps_the_long_poll() {
 }
 
 #[test]
-fn progress_on_version_3_waits_for_all_earlier_events() {
-    let mut world = World::with_watch(3, spec());
+fn progress_without_a_stream_waits_for_all_earlier_events() {
+    let mut world = World::with_watch(POLLS, spec());
     let waiting = world.expect_poll("a:1", watch_after(5));
     world.request_progress();
     world.answer("a:1", events(&[6, 7, 8], 9));
@@ -506,13 +509,13 @@ fn progress_on_version_3_waits_for_all_earlier_events() {
 
 #[test]
 fn mismatched_response_on_a_stream_closes_the_connection() {
-    let mut world = World::with_watch(4, spec());
+    let mut world = World::with_watch(STREAM, spec());
     let stream = world.expect_open("a:1", 5);
     world.answer_to("a:1", stream, &Response::Pong);
-    world.await_connection("b:1", 4);
+    world.await_connection("b:1", STREAM);
     let stream = world.expect_watch("b:1", retry_after(5));
     world.answer_stream_request("b:1", stream, StreamResponse::Canceled);
-    world.await_connection("a:1", 4);
+    world.await_connection("a:1", STREAM);
     world.expect_watch("a:1", retry_after(5));
     assert_eq!(world.seen(), []);
 }
@@ -520,7 +523,7 @@ fn mismatched_response_on_a_stream_closes_the_connection() {
 #[test]
 fn pinned_watch_fails_with_its_connection() {
     let target = Target::Endpoint("a:1".to_owned());
-    let mut world = World::with_watch(4, WatchSpec { target, ..spec() });
+    let mut world = World::with_watch(STREAM, WatchSpec { target, ..spec() });
     world.expect_open("a:1", 5);
     world.break_link("a:1");
     assert_eq!(world.seen(), [Seen::Failed(ErrorCode::Unavailable)]);

@@ -12,7 +12,6 @@ use protocol::{
 pub(crate) struct History {
     changes: Vec<(Bytes, KeyChange)>,
     compacted: u64,
-    pub(super) page_keys_max: Option<usize>,
 }
 
 impl History {
@@ -48,9 +47,7 @@ impl History {
                 if scan.order == Order::Descending {
                     items.reverse();
                 }
-                let keys_max = self.page_keys_max.unwrap_or(usize::MAX);
-                let more = truncate(&mut items, scan.limit) || items.len() > keys_max;
-                items.truncate(keys_max);
+                let more = truncate(&mut items, scan.limit);
                 Ok(Response::Range { revision, items, more })
             }
             Request::History { key, before, limit, .. } => {

@@ -43,11 +43,11 @@ async fn cancelled_commit_may_be_stored() {
     assert_eq!(commit(&node, &mut draft, CONFLICT).await, Err(Certainty::Unknown));
 }
 
-/// Regression: a repeated commit appended its record twice.
+/// Regression: a repeated commit put its numbered key twice.
 #[tokio::test]
-async fn append_that_may_be_stored_is_not_resent() {
+async fn numbered_put_that_may_be_stored_is_not_resent() {
     let (_node, mut draft) = start().await;
-    draft.append("log/", "record");
+    draft.put_numbered("jobs/", "job");
     assert!(draft.commit().now_or_never().is_none());
     for _ in 0..2 {
         let error = draft.commit().now_or_never().expect("nothing is sent").unwrap_err();

@@ -1,8 +1,8 @@
 //! The input of the service interface.
 
 use protocol::{
-    Append, BulkRequest, Expect, IfNotLeader, ImportChange, LogRequest, Request, StreamRequest,
-    Tally, Watch, kind,
+    BulkRequest, Expect, IfNotLeader, ImportChange, LogRequest, Request, StreamRequest, Tally,
+    Watch, kind,
 };
 
 use crate::api::kv::KvOp;
@@ -22,8 +22,6 @@ pub enum Op {
     ///
     /// [`Request::Watch`] is a long poll, whose reply is one page of events.
     Request(Request),
-    /// A transaction that appends records. It gets exactly one reply.
-    Append(Append),
     /// A request for logs, whose result is an [`OpResult::Log`](crate::OpResult::Log).
     Log(LogRequest),
     /// Opens a watch stream, whose ID is the ID of this operation. Pages of events follow until the
@@ -78,7 +76,6 @@ impl Op {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Op::Request(request) => request.kind(),
-            Op::Append(_) => kind::APPEND,
             Op::Log(request) => request.kind(),
             Op::Watch(..) => kind::WATCH_OPEN,
             Op::HideHistory { .. } => kind::COMPACT,
@@ -99,8 +96,7 @@ impl Op {
                 let expected = if let Expect::Value(value) = expect { value.len() } else { 0 };
                 key.len() + expected + value.as_ref().map_or(0, bytes::Bytes::len)
             }
-            Op::Request(Request::Transaction { operations, .. })
-            | Op::Append(Append { operations, .. }) => Tally::of(operations).bytes,
+            Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
             Op::Watch(Watch { range, .. }, _) => {
                 range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
             }

@@ -107,6 +107,7 @@ fn results_bytes(results: &[OperationResult]) -> usize {
         OperationResult::Read { items, .. } => items_bytes(items),
         OperationResult::Created(key) => key.len(),
         OperationResult::Done | OperationResult::Deleted(_) | OperationResult::Added(_) => 0,
+        _ => unreachable!("the server handles every result of the protocol"),
     };
     size_of_val(results) + results.iter().map(nested_bytes).sum::<usize>()
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use protocol::{
-    Append, BulkRequest, Error, ErrorCode, Frame, FrameError, Header, IfNotLeader, LogRequest,
-    Request, Response, StreamRequest,
+    BulkRequest, Error, ErrorCode, Frame, FrameError, Header, IfNotLeader, LogRequest, Request,
+    Response, StreamRequest,
 };
 use replica::{ClientId, Input, ReplyTo};
 
@@ -213,8 +213,6 @@ impl Connection {
         let submitted = if StreamRequest::has_kind(kind) {
             StreamRequest::decode(kind, body)
                 .map(|request| self.dispatcher.start(envelope, request.into()))
-        } else if kind == protocol::kind::APPEND {
-            Append::decode(body).map(|append| self.dispatcher.start(envelope, Op::Append(append)))
         } else if LogRequest::has_kind(kind) {
             LogRequest::decode(kind, body)
                 .map(|request| self.dispatcher.start(envelope, Op::Log(request)))

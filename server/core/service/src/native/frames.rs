@@ -27,7 +27,7 @@ pub struct Frames {
     pub(super) peak: BufferPeak,
     /// The connection's sessions, which it learns from the replies.
     pub(super) renewals: Renewals,
-    /// The connection's protocol version, unless it is the newest one.
+    /// The connection's protocol version; `None` stands for the newest one.
     pub(super) version: Option<u16>,
 }
 

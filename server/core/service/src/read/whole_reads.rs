@@ -33,13 +33,16 @@ pub(crate) fn results_bytes(operations: &[Operation]) -> usize {
         Operation::If { then, otherwise, .. } => {
             RESULT_BYTES + results_bytes(then).max(results_bytes(otherwise))
         }
-        Operation::PutSequential { prefix, .. } => RESULT_BYTES + prefix.len() + SEQUENTIAL_DIGITS,
+        Operation::PutSequential { prefix, .. } | Operation::PutNumbered { prefix, .. } => {
+            RESULT_BYTES + prefix.len() + SEQUENTIAL_DIGITS
+        }
         Operation::Require(_)
         | Operation::Put { .. }
         | Operation::Delete(_)
         | Operation::Add { .. }
         | Operation::Advance { .. }
         | Operation::Read(_) => RESULT_BYTES,
+        _ => unreachable!("the server handles every operation of the protocol"),
     };
     operations.iter().map(bytes).sum()
 }

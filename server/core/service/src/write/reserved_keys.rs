@@ -45,6 +45,7 @@ pub(super) fn hide_in_request(request: &mut Request, boundaries: Boundaries) {
         | Request::LockRelease { .. }
         | Request::LockQuery { .. }
         | Request::Locks { .. } => {}
+        _ => unreachable!("the server handles every request of the protocol"),
     }
 }
 
@@ -64,7 +65,9 @@ pub(super) fn hide_in_operations(operations: &mut [Operation], boundaries: Bound
             Operation::Put { .. }
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
+            | Operation::PutNumbered { .. }
             | Operation::Advance { .. } => {}
+            _ => unreachable!("the server handles every operation of the protocol"),
         }
     }
 }

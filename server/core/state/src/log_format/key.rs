@@ -20,9 +20,7 @@
 //! never overlap.
 
 use bytes::Bytes;
-use protocol::{
-    CursorKind, KeyRange, SEQUENTIAL_DIGITS, is_log_name, position_digits, record_position,
-};
+use protocol::{CursorKind, KeyRange, SEQUENTIAL_DIGITS, is_log_name, key_number, position_digits};
 use smallvec::SmallVec;
 
 /// The prefix of all keys of logs. They are the last keys before the reserved ones.
@@ -216,7 +214,7 @@ pub(crate) fn first_name_key(bound: &[u8]) -> LogKey {
 }
 
 fn number(digits: &[u8]) -> Option<u64> {
-    record_position(b"", digits)
+    key_number(b"", digits)
 }
 
 fn joined(parts: &[&[u8]]) -> LogKey {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::tree::{CompactKey, Hint};
 use engine::{Location, ValueRequest};
-use protocol::{ChangePosition, Expiry, record_key, record_position};
+use protocol::{ChangePosition, Expiry, key_number, numbered_key};
 
 use super::State;
 use crate::authorizer::first_denied_key;
@@ -122,10 +122,10 @@ impl State {
         if positions.is_empty() {
             return None;
         }
-        let [start, end] = [positions.start, positions.end].map(|it| record_key(prefix, it));
+        let [start, end] = [positions.start, positions.end].map(|it| numbered_key(prefix, it));
         let keys = self.store.keys.scan(&start, Some(&end)).rev().take(KEYS_MAX);
         keys.filter(|(_, item)| item.is_some())
-            .find_map(|(key, _)| record_position(prefix, &key.bytes()))
+            .find_map(|(key, _)| key_number(prefix, &key.bytes()))
     }
 
     /// Counts the keys in `start..end` without visiting them; `end: None` is unbounded.

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use protocol::{Batch, SEQUENTIAL_DIGITS, record_position};
+use protocol::{Batch, SEQUENTIAL_DIGITS, key_number};
 use smallvec::SmallVec;
 
 use super::{APPEND, Header, LOG, LogOpcode, OPERATION_HEADER_BYTES, Operations};
@@ -53,5 +53,5 @@ pub(crate) fn prefix_of(key: &[u8]) -> &[u8] {
 /// Returns the position with which a record's key ends.
 pub(crate) fn position_of(key: &[u8]) -> Option<u64> {
     // Positions and fencing tokens share a counter, and a register stores a token as an `i64`.
-    record_position(prefix_of(key), key).filter(|position| i64::try_from(*position).is_ok())
+    key_number(prefix_of(key), key).filter(|position| i64::try_from(*position).is_ok())
 }

@@ -6,21 +6,13 @@ use protocol::{KeyRange, SEQUENTIAL_DIGITS};
 use super::{Header, IF, OPERATION_HEADER_BYTES, Operation, Parts, joined};
 use engine::bytes_reader::length_u32;
 
-/// Encodes the operations of a native request for a transaction command.
+/// Encodes the operations of a native request for a transaction command. Every numbered key ends in
+/// zeros, which the leader replaces.
 ///
 /// Requires: the operations are within the protocol's limits.
 pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
     let mut writer = OperationWriter::default();
     writer.write_request(operations);
-    writer.finish()
-}
-
-/// Encodes the operations of a [`protocol::Append`], with position 0 in every record.
-///
-/// Requires: the request is valid.
-pub fn encode_appends(operations: &[protocol::Operation]) -> Bytes {
-    let mut writer = OperationWriter::default();
-    writer.write_appends(operations);
     writer.finish()
 }
 
@@ -108,19 +100,6 @@ impl OperationWriter {
         length_u32(self.out.len() - start).into()
     }
 
-    /// Appends the operations of a [`protocol::Append`]; see [`encode_appends`].
-    pub fn write_appends(&mut self, operations: &[protocol::Operation]) {
-        for operation in operations {
-            if let protocol::Operation::PutSequential { prefix, value, life } = operation {
-                let (key, number) =
-                    (&joined(prefix, &[b'0'; SEQUENTIAL_DIGITS]), self.next_number());
-                self.write(&Operation::Append { key, value, life: *life, number });
-            } else {
-                self.write_request(std::slice::from_ref(operation));
-            }
-        }
-    }
-
     /// Appends the operations of a native request; see [`encode_operations`].
     pub fn write_request(&mut self, operations: &[protocol::Operation]) {
         for operation in operations {
@@ -150,6 +129,10 @@ impl OperationWriter {
                 protocol::Operation::PutSequential { prefix, value, life } => {
                     self.write(&Operation::PutSequential { prefix, value, life: *life, number });
                 }
+                protocol::Operation::PutNumbered { prefix, value, life } => {
+                    let key = &joined(prefix, &[b'0'; SEQUENTIAL_DIGITS]);
+                    self.write(&Operation::Append { key, value, life: *life, number });
+                }
                 protocol::Operation::Advance { key, token } => {
                     self.write(&Operation::Advance { key, token: *token, number });
                 }
@@ -158,6 +141,7 @@ impl OperationWriter {
                         self.write_page_check(scan, reserved_bytes, number);
                     }
                 }
+                _ => unreachable!("the server handles every operation of the protocol"),
             }
         }
     }

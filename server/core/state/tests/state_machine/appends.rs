@@ -1,13 +1,12 @@
 //! Appends: the positions of records, their counter, and retries.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Condition, Lifetime, Operation, record_key, record_position};
+use protocol::{Condition, Lifetime, Operation, key_number, numbered_key};
 use state::fuzzing::generator::Random;
 use state::fuzzing::harness::*;
 use state::{
     APPEND_LEVEL, AbortReason, ApplyError, Command, EntryBuilder, EntryError, LOG_LEVEL, Origin,
-    Outcome, VALUE_BYTES_MAX, Wait, encode_appends, encode_command, encode_operations,
-    open_command,
+    Outcome, VALUE_BYTES_MAX, Wait, encode_command, encode_operations, open_command,
 };
 
 use crate::golden::check;
@@ -15,7 +14,7 @@ use crate::large_deletes::apply_in_steps;
 use crate::shorthands::{abort_reason, node_at, transact};
 
 fn record(value: impl Into<Bytes>) -> Operation {
-    Operation::put_sequential(Lifetime::Endless, "log/", value)
+    Operation::put_numbered(Lifetime::Endless, "log/", value)
 }
 
 fn encoded(origin: Origin, operations: Bytes) -> BytesMut {
@@ -28,7 +27,7 @@ fn encoded(origin: Origin, operations: Bytes) -> BytesMut {
 fn proposed(last: u64, origin: Origin, operations: &[Operation]) -> Bytes {
     let mut builder = EntryBuilder::new();
     builder.begin(1_700_000_000_004);
-    builder.push(&encoded(origin, encode_appends(operations)));
+    builder.push(&encoded(origin, encode_operations(operations)));
     builder.assign_positions(last);
     builder.finish()
 }
@@ -51,8 +50,8 @@ fn records_are_keys_at_consecutive_positions_and_survive_a_snapshot() {
     let outcome = append(&mut node, 6, Origin::NONE, &operations);
     assert_eq!(outcome, Outcome::Appended { revision: 2, position: 7 });
     for node in [&node, &restore(&snapshot(&node))] {
-        assert_eq!(node.value_of(&record_key(b"log/", 7)).unwrap(), "a");
-        assert_eq!(node.value_of(&record_key(b"log/", 8)).unwrap(), large);
+        assert_eq!(node.value_of(&numbered_key(b"log/", 7)).unwrap(), "a");
+        assert_eq!(node.value_of(&numbered_key(b"log/", 8)).unwrap(), large);
         assert_eq!(node.state.grants(), 8);
     }
 }
@@ -107,7 +106,7 @@ fn append_fails_exactly_if_the_next_visible_key_is_a_record() {
     for seed in 0..40 {
         let (mut node, mut random) = (node_at(LOG_LEVEL), Random::new(seed));
         let session = node.open(1);
-        let key = |position| record_key(b"log/", position);
+        let key = |position| numbered_key(b"log/", position);
         let (endless, ephemeral) = (random.below(200), 200 + random.below(100));
         for positions in (1..=ephemeral).collect::<Vec<_>>().chunks(50) {
             let mut record_at = |at: &u64| {
@@ -129,7 +128,7 @@ fn append_fails_exactly_if_the_next_visible_key_is_a_record() {
         for last in (0..3 * ephemeral + 5).filter(|_| random.below(4) == 0) {
             let key = key(last + 1);
             let next = node.state.scan(&key, None).next().map(|(next, _)| next.to_vec());
-            let is_refused = next.is_some_and(|next| record_position(b"log/", &next).is_some());
+            let is_refused = next.is_some_and(|next| key_number(b"log/", &next).is_some());
             before_hidden += u32::from(!is_refused && node.state.unpurged() > 0);
             refused += u32::from(is_refused);
             let outcome = append(&mut node, last, Origin::NONE, &[record("a")]);
@@ -173,20 +172,20 @@ fn append_needs_its_feature_level_and_no_branch() {
     assert_eq!(early.source, EntryError::TooEarly { position: 0 });
     let (conditions, then, otherwise) = Default::default();
     let branch = encode_operations(&[Operation::If { conditions, then, otherwise }]);
-    let mixed = encoded(Origin::NONE, [branch, encode_appends(&[record("a")])].concat().into());
+    let mixed = encoded(Origin::NONE, [branch, encode_operations(&[record("a")])].concat().into());
     assert_eq!(open_command(&mixed), Err(EntryError::Operations { position: 0 }));
 }
 
 #[test]
 fn record_may_have_the_largest_value() {
-    let largest = encoded(Origin::NONE, encode_appends(&[record(vec![0; VALUE_BYTES_MAX])]));
+    let largest = encoded(Origin::NONE, encode_operations(&[record(vec![0; VALUE_BYTES_MAX])]));
     assert!(open_command(&largest).is_ok());
 }
 
 #[test]
 fn an_entry_with_appends_and_its_stored_response_keep_their_bytes() {
     let mut node = node_at(APPEND_LEVEL);
-    let expiring = Operation::put_sequential(Lifetime::Millis(60_000), "log/", "second");
+    let expiring = Operation::put_numbered(Lifetime::Millis(60_000), "log/", "second");
     let payload = proposed(41, from(node.open(1), 1), &[record("first"), expiring]);
     check("entry_append.bin", &payload);
     apply(&mut node, &payload).unwrap();

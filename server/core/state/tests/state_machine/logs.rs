@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Batch, BatchBuilder, CursorKind, LogAction, LogRetention, LogWrite, Operation, record_key,
+    Batch, BatchBuilder, CursorKind, LogAction, LogRetention, LogWrite, Operation, numbered_key,
 };
 use state::fuzzing::harness::*;
 use state::{
@@ -324,7 +324,7 @@ fn positions_continue_after_the_restore_of_an_emptied_log() {
 
 #[test]
 fn ordinary_writes_cannot_reach_a_log_and_no_log_hides_ordinary_keys() {
-    let (mut pair, key) = (Pair::new(), record_key(&[LOG_KEYS, b"log\0\x01"].concat(), 1));
+    let (mut pair, key) = (Pair::new(), numbered_key(&[LOG_KEYS, b"log\0\x01"].concat(), 1));
     let put = |key: &[u8]| Command::Put { key: Bytes::copy_from_slice(key), value: batch(&["a"]) };
     let denied = Outcome::Forbidden(Denial::Logs);
     assert_eq!(pair.run(Origin::NONE, &put(LOG_KEYS)), denied);

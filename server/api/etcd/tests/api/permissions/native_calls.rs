@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Append, BulkRequest, Consistency, ErrorCode, Expect, IfNotLeader, ImportBatch, ImportStep,
-    KeyRange, LockMode, LogAction, LogRead, LogRequest, LogRetention, LogStart, LogWrite,
-    MemberChange, Operation, Origin, Request, Response, RetentionChange, Scan, StreamRequest, Wait,
-    Watch, frame, kind,
+    BulkRequest, Consistency, ErrorCode, Expect, IfNotLeader, ImportBatch, ImportStep, KeyRange,
+    LockMode, LogAction, LogRead, LogRequest, LogRetention, LogStart, LogWrite, MemberChange,
+    Operation, Origin, Request, Response, RetentionChange, Scan, StreamRequest, Wait, Watch, frame,
+    kind,
 };
 use service::native::Connection;
 
@@ -58,8 +58,12 @@ pub(super) fn rows(session: u64) -> Vec<Row<Probe>> {
         add(
             need,
             Box::new(move |origin, out| {
-                let record = Operation::put_sequential(protocol::Lifetime::Endless, name, "v");
-                Append { origin, operations: [record] }.encode_for(IfNotLeader::Relay, 1, out);
+                let put = Operation::put_numbered(protocol::Lifetime::Endless, name, "v");
+                Request::Transaction { origin, operations: vec![put] }.encode_for(
+                    IfNotLeader::Relay,
+                    1,
+                    out,
+                );
             }),
         );
         let (name, wait, mode) = (Bytes::from(name), Wait::Try, LockMode::Shared);

@@ -269,7 +269,6 @@ mod tests {
         for number in 1..=127 {
             let decoded = Request::decode(number, Bytes::new());
             let is_request = !matches!(decoded, Err(DecodeError::UnknownKind { .. }))
-                || number == kind::APPEND
                 || protocol::LogRequest::has_kind(number)
                 || protocol::StreamRequest::has_kind(number)
                 || protocol::BulkRequest::has_kind(number);

@@ -1,10 +1,9 @@
 //! A native transaction that writes returns its reads without a limit whole, or changes nothing.
 
 use protocol::{
-    Append, Certainty, Condition, ErrorCode, Filter, KeyRange, Lifetime, Operation,
-    OperationResult, Order, Origin, RANGE_PAGE_BYTES_MAX, RangeItem, RangeReply, Response, Scan,
+    Certainty, Condition, ErrorCode, Filter, KeyRange, Lifetime, Operation, OperationResult, Order,
+    RANGE_PAGE_BYTES_MAX, RangeItem, RangeReply, Response, Scan,
 };
-use service::Op;
 use service::simulated::Cluster;
 
 use crate::client::{Client, execute, put, transaction};
@@ -67,10 +66,8 @@ fn write_fails_if_a_read_without_a_limit_does_not_fit() {
             "{operations:?}"
         );
     }
-    let record = Operation::put_sequential(Lifetime::Endless, "records/", "");
-    let mut client = Client::of(cluster, node);
-    client.submit(Op::Append(Append { origin: Origin::NONE, operations: vec![all(), record] }));
-    assert_eq!(client.reply(cluster).unwrap_err().code, ErrorCode::TooLarge);
+    let numbered = Operation::put_numbered(Lifetime::Endless, "jobs/", "");
+    assert_eq!(transact(cluster, node, &[all(), numbered]), Err(ErrorCode::TooLarge));
 
     // A transaction that changes nothing, and a read with a limit, return a part.
     let results = transact(cluster, node, &[choose("absent")]).unwrap();

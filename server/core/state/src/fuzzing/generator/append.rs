@@ -1,9 +1,11 @@
 //! Generates appends, and assigns their positions as a leader does.
 
-use protocol::{Lifetime, SEQUENTIAL_DIGITS, record_key};
+use protocol::{Lifetime, SEQUENTIAL_DIGITS, numbered_key};
 
 use super::Clients;
-use crate::{COUNTER_FLOOR_MAX, Command, Operation, OperationWriter, Operations, encode_appends};
+use crate::{
+    COUNTER_FLOOR_MAX, Command, Operation, OperationWriter, Operations, encode_operations,
+};
 
 impl Clients {
     /// Generates a transaction with records, under the prefixes of the sequential keys.
@@ -13,10 +15,10 @@ impl Clients {
         for _ in 0..=self.random.below(3) {
             let life = if self.random.one_in(4) { self.life() } else { Lifetime::Endless };
             let prefix = format!("queue-{}/", self.random.below(2));
-            let record = protocol::Operation::put_sequential(life, prefix, self.value());
+            let record = protocol::Operation::put_numbered(life, prefix, self.value());
             operations.insert(self.random.below_usize(operations.len() + 1), record);
         }
-        self.with_positions(Command::Transaction { operations: encode_appends(&operations) })
+        self.with_positions(Command::Transaction { operations: encode_operations(&operations) })
     }
 
     /// Gives the records of a command new consecutive positions, as every attempt gets. Some are
@@ -31,7 +33,7 @@ impl Clients {
         for located in operations.iter() {
             if let Operation::Append { key, value, life, number } = located.operation {
                 position += 1;
-                let key = &record_key(&key[..key.len() - SEQUENTIAL_DIGITS], position);
+                let key = &numbered_key(&key[..key.len() - SEQUENTIAL_DIGITS], position);
                 writer.write(&Operation::Append { key, value, life, number });
             } else {
                 writer.write(&located.operation);
