@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Append, Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan,
-    Watch,
+    Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan, Watch,
 };
 use replica::{AcquireWait, MembersRequest, SpaceNeed};
 use state::{
@@ -26,12 +25,12 @@ mod reserved_keys;
 pub(crate) use bulk::plan_bulk;
 pub(crate) use kv::{KvPlan, plan_kv};
 pub(crate) use log::{compared_log, plan_log};
-use reserved_keys::{hide_in_operations, hide_in_request};
+use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::{hide_reserved_keys, hide_unless_backup};
 
 /// How a connection executes a request.
 #[derive(Debug)]
-pub enum Plan {
+pub(crate) enum Plan {
     /// Propose a command to the Raft log.
     Write {
         /// Whether the command needs disk space or frees it.
@@ -83,7 +82,7 @@ pub(crate) fn is_sheddable(request: &Request) -> bool {
 ///
 /// The request must already satisfy the protocol's limits. This function checks the state machine's
 /// limits, because a committed command that exceeds them would stop every replica.
-pub fn plan(
+pub(crate) fn plan(
     mut request: Request,
     reachable_level: u16,
     authorizer: &Authorizer,
@@ -191,6 +190,7 @@ fn plan_into(
             let release = CommandRef::LockRelease { name: &name, token };
             plan_write(origin, SpaceNeed::Frees, &release, command)?
         }
+        _ => unreachable!("the server handles every request of the protocol"),
     })
 }
 
@@ -302,25 +302,6 @@ fn writer_for(operations: &[Operation], reachable_level: u16) -> OperationWriter
     }
 }
 
-/// Checks a valid append, and encodes its command into `bytes`.
-pub(crate) fn plan_append(
-    append: Append,
-    reachable_level: u16,
-    authorizer: &Authorizer,
-    bytes: &mut BytesMut,
-) -> Result<Plan, Error> {
-    let Append { origin, mut operations } = append;
-    hide_in_operations(&mut operations, authorizer.range_boundaries());
-    authorizer.check_reads(&operations)?;
-    let mut writer = writer_for(&operations, reachable_level);
-    writer.write_appends(&operations);
-    let (encoded, room) = (writer.finish(), SpaceNeed::Needs);
-    let command = CommandRef::Transaction { operations: &encoded };
-    plan_write(origin, room, &command, &mut CommandWriter { authorizer, bytes })?;
-    let operations = Some(operations.into());
-    Ok(Plan::Write { room, wait: None, level: command.level(), operations })
-}
-
 fn plan_acquire(
     origin: protocol::Origin,
     names: &[Bytes],
@@ -367,7 +348,7 @@ fn expect_of(expect: &protocol::Expect) -> ExpectRef<'_> {
 }
 
 /// Converts the outcome of a command into its reply.
-pub fn reply_for(outcome: Outcome) -> Response {
+pub(crate) fn reply_for(outcome: Outcome) -> Response {
     match outcome {
         Outcome::Put { revision } => Response::Put { revision },
         Outcome::Deleted { revision, deleted } => Response::Deleted { revision, deleted },

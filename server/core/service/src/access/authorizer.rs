@@ -30,7 +30,7 @@ pub(crate) mod restoring;
 /// Checks one client's requests against a cached copy of the permissions.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent fact about the client")]
-pub struct Authorizer {
+pub(crate) struct Authorizer {
     caller: Caller,
     source: Source,
     /// Whether the client claims to run a restore or an import.
@@ -158,7 +158,7 @@ impl Authorizer {
     }
 
     /// Returns whether access control is disabled.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.is_open
     }
 
@@ -196,7 +196,7 @@ impl Authorizer {
 
     /// See [`AccessControl::hides_reserved_keys`].
     #[inline]
-    pub fn hides_reserved_keys(&self) -> bool {
+    pub(crate) fn hides_reserved_keys(&self) -> bool {
         self.access_control.hides_reserved_keys()
     }
 
@@ -274,7 +274,7 @@ impl Authorizer {
 
     /// Checks that the client has a permission.
     #[inline]
-    pub fn check(&self, permission: &Permission<'_>) -> Result<(), Error> {
+    pub(crate) fn check(&self, permission: &Permission<'_>) -> Result<(), Error> {
         self.check_user()?;
         if self.permits(permission) { Ok(()) } else { Err(self.deny(Denial::of(permission))) }
     }
@@ -282,7 +282,7 @@ impl Authorizer {
     /// Checks that the client may propose `command`. A follower checks only authentication, because
     /// its permissions may be stale; the state machine checks the rest. While the node replays its
     /// log at startup, a logged-in client gets a retryable error.
-    pub fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
+    pub(crate) fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
         self.check_restored_for_command(command)?;
         self.check_user()?;
         // While the node replays its log, a logged-in client's user may not be loaded yet, so
@@ -304,7 +304,7 @@ impl Authorizer {
 
     /// Checks that the client is an administrator. Use this for requests that the state machine
     /// does not check again.
-    pub fn check_admin(&self) -> Result<(), Error> {
+    pub(crate) fn check_admin(&self) -> Result<(), Error> {
         if self.trust == Trust::Full {
             self.check(&Permission::ADMIN)
         } else {
@@ -427,7 +427,7 @@ impl Authorizer {
     }
 
     /// Checks that the client may perform every read in a transaction, in all branches.
-    pub fn check_reads(&self, operations: &[Operation]) -> Result<(), Error> {
+    pub(crate) fn check_reads(&self, operations: &[Operation]) -> Result<(), Error> {
         operations.iter().try_for_each(|operation| match operation {
             Operation::If { then, otherwise, .. } => {
                 self.check_reads(then).and_then(|()| self.check_reads(otherwise))
@@ -438,18 +438,20 @@ impl Authorizer {
             }
             // These operations are part of the replicated command, and are authorized together with
             // that command.
-            Operation::Require(
+            Operation::Require(condition) => match condition {
                 Condition::Value { .. }
                 | Condition::Values { .. }
                 | Condition::Number { .. }
                 | Condition::Holds { .. }
-                | Condition::Counter { .. },
-            )
-            | Operation::Put { .. }
+                | Condition::Counter { .. } => Ok(()),
+            },
+            Operation::Put { .. }
             | Operation::Delete(_)
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
+            | Operation::PutNumbered { .. }
             | Operation::Advance { .. } => Ok(()),
+            _ => unreachable!("the server handles every operation of the protocol"),
         })
     }
 

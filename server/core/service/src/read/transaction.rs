@@ -15,7 +15,7 @@ use bytes::Bytes;
 use engine::ValueRequest;
 use protocol::{
     ChangePosition, Error, IfNotLeader, Item, Operation, OperationResult, RangeItem, Response,
-    Scan, record_key,
+    Scan, numbered_key,
 };
 use state::{ChangeRef, CommandRef, Outcome};
 
@@ -28,7 +28,7 @@ use super::{Query, Reply, Step, Usage, View, fetch_for_transaction};
 
 /// An applied transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TxnRecord {
+pub(crate) struct TxnRecord {
     /// The operations in the client's request.
     pub operations: Arc<[Operation]>,
     /// The store's revision after the transaction.
@@ -37,7 +37,7 @@ pub struct TxnRecord {
     pub changed: bool,
     /// One bit per `if`, in request order, set if its conditions held.
     pub branches: u64,
-    /// The position of the first record, if the request is an append.
+    /// The number of the first numbered key, if the transaction has put any.
     pub first_position: Option<u64>,
     /// The part of the reply that earlier steps have built.
     pub(crate) paused: Option<Box<Paused>>,
@@ -58,7 +58,7 @@ pub(crate) struct Paused {
 struct Progress {
     /// Number of the transaction's changes that have been matched to operations so far.
     consumed: u64,
-    /// Number of sequential keys so far.
+    /// Number of sequential or numbered keys so far.
     created: u64,
     /// The items so far of the current read.
     items: Vec<RangeItem>,
@@ -68,7 +68,7 @@ struct Progress {
 
 /// A transaction without writes and without a session, which needs no log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReadOnlyTxn {
+pub(crate) struct ReadOnlyTxn {
     pub(crate) operations: Arc<[Operation]>,
     /// The operations as the state machine reads them.
     pub(crate) encoded: Bytes,
@@ -93,7 +93,9 @@ impl ReadOnlyTxn {
             | Operation::Delete(_)
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
+            | Operation::PutNumbered { .. }
             | Operation::Advance { .. } => false,
+            _ => unreachable!("the server handles every operation of the protocol"),
         })
     }
 
@@ -145,14 +147,16 @@ impl TxnRecord {
     }
 
     /// Returns an operation's result without looking at the transaction's changes. For a sequential
-    /// put, the result is the created key. `created` counts those keys.
+    /// or numbered put, the result is the created key. `created` counts those keys.
     fn static_result(&self, operation: &Operation, created: &mut u64) -> OperationResult {
-        let Operation::PutSequential { prefix, .. } = operation else {
+        let (Operation::PutSequential { prefix, .. } | Operation::PutNumbered { prefix, .. }) =
+            operation
+        else {
             return OperationResult::Done;
         };
         let number = self.first_position.map_or(self.revision, |first| first + *created);
         *created += 1;
-        OperationResult::Created(record_key(prefix, number))
+        OperationResult::Created(numbered_key(prefix, number))
     }
 }
 
@@ -215,6 +219,7 @@ impl View<'_> {
                 operation,
                 Operation::Put { .. }
                     | Operation::PutSequential { .. }
+                    | Operation::PutNumbered { .. }
                     | Operation::Advance { .. }
                     | Operation::Require(_)
             )
@@ -289,7 +294,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
                 // number. The recorded outcome then belongs to a different request.
                 number.map_or(OperationResult::Done, OperationResult::Added)
             }
-            Operation::PutSequential { .. } => {
+            Operation::PutSequential { .. } | Operation::PutNumbered { .. } => {
                 self.next_change_if(|_| true);
                 self.record.static_result(operation, &mut self.progress.created)
             }
@@ -309,6 +314,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
             Operation::If { .. } => {
                 return Ok(Evaluation::Branch(self.record.branches >> branch & 1 == 1));
             }
+            _ => unreachable!("the server handles every operation of the protocol"),
         }))
     }
 
@@ -379,6 +385,7 @@ pub(super) fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnM
             | OperationResult::Deleted(_)
             | OperationResult::Added(_)
             | OperationResult::Created(_) => {}
+            _ => unreachable!("the server handles every result of the protocol"),
         }
     }
 }
