@@ -185,7 +185,7 @@ pub(crate) fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FileErr
 
 fn read_text(path: &Path) -> Result<String, FileError> {
     let bytes = read_bytes(path, FILE_BYTES_MAX)?;
-    let text = decode(&bytes);
+    let text = decode(&bytes).map_err(|problem| file_error(path, problem))?;
     if BINARY_STARTS.iter().any(|start| bytes.starts_with(start)) && !text.contains("-----BEGIN") {
         return Err(file_error(path, BINARY));
     }

@@ -25,7 +25,7 @@ pub(crate) fn split<T>(
     bytes: &[u8],
     parse: impl Fn(&[u8]) -> Result<T, &'static str>,
 ) -> Result<Vec<T>, String> {
-    let text = decode(bytes);
+    let text = decode(bytes)?;
     let document = Document::parse(&text);
     let lists = if !document.sections.is_empty() {
         // In UTF-16, which has zero bytes, binary data decodes to letters instead of controls.

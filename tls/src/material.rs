@@ -48,7 +48,8 @@ pub(crate) struct Sources {
     pub(crate) identity: Option<IdentityFiles>,
     pub(crate) ca: Option<PathBuf>,
     pub(crate) role: Role,
-    /// Whether a reload accepts a certificate that fails verification.
+    /// Whether a reload accepts a certificate that fails verification, and a trusted certificate
+    /// with CA:FALSE may issue others.
     pub(crate) allows_invalid: bool,
     pub(crate) revocations: Option<Revocations>,
 }
@@ -95,8 +96,7 @@ impl Sources {
                 trust.add(certificate).map_err(invalid)?;
             }
         }
-        // Clients have no override, so they keep accepting what released clients accepted.
-        if self.allows_invalid || matches!(self.role, Role::Client) {
+        if self.allows_invalid {
             trust.allow_any_issuer();
         }
         let (mut path, mut links) = (Vec::new(), Vec::new());

@@ -3,6 +3,7 @@
 //! Bundles are built by concatenation and from templates, so a section may be indented, follow a
 //! byte-order mark, or start on the line where the previous section ends.
 
+use encoding_rs::UTF_8;
 use rustls::pki_types::pem::PemObject;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -85,19 +86,19 @@ impl Document {
     }
 }
 
-/// Decodes a file as UTF-8, or as UTF-16 if it starts like that and has no section in UTF-8.
+/// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark and no section in UTF-8.
 /// Invalid characters are replaced, because the text around the sections may have any encoding.
-#[expect(clippy::big_endian_bytes, reason = "a text file may be in UTF-16BE")]
-pub(crate) fn decode(bytes: &[u8]) -> String {
-    let utf8 = String::from_utf8_lossy(bytes).into_owned();
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        _ if utf8.contains(BEGIN) => return utf8,
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
-        _ => return utf8,
-    };
-    let units: Vec<_> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16_lossy(&units)
+pub(crate) fn decode(bytes: &[u8]) -> Result<String, &'static str> {
+    let utf8 = String::from_utf8_lossy(bytes);
+    if utf8.contains(BEGIN) {
+        return Ok(utf8.into_owned());
+    }
+    // A byte order mark overrides the given encoding.
+    let (text, ..) = UTF_8.decode(bytes);
+    if text.contains(BEGIN_UTF16) {
+        return Err("the file is UTF-16 without a byte order mark; save it as UTF-8");
+    }
+    Ok(text.into_owned())
 }
 
 /// Blanks comment lines, so that a certificate that was commented out stays untrusted.

@@ -64,7 +64,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Lets the certificates with CA:FALSE issue others too, as earlier releases did.
+    /// Lets the certificates with CA:FALSE issue others too.
     pub(crate) fn allow_any_issuer(&mut self) {
         self.issuers.clone_from(&self.roots.roots);
     }

@@ -265,6 +265,23 @@ async fn certificate_in_the_ca_file_is_accepted_without_its_issuer() {
     assert_rejected(pki.present("admin", "alice").await, "issuer that is not a CA");
 }
 
+/// Regression test: a client that trusted one server's own certificate also accepted every
+/// certificate that this server signed.
+#[tokio::test]
+async fn client_accepts_no_certificate_that_a_trusted_leaf_has_issued() {
+    if !require(OPENSSL) {
+        return;
+    }
+    let pki = Pki::new();
+    pki.issue("pinned", "pinned", &["basicConstraints=CA:FALSE", HOST]);
+    pki.issue("other", "pinned", &[HOST]);
+    let native = || pki.connector("pinned", None);
+    for connector in [native(), native().for_etcd(), native().for_zookeeper()] {
+        assert_eq!(pki.visit(&connector, "pinned").await, Ok(()));
+        assert_rejected(pki.visit(&connector, "other").await, "issuer that is not a CA");
+    }
+}
+
 #[tokio::test]
 async fn keys_load_in_pkcs1_sec1_and_pkcs8_format() {
     if !require(OPENSSL) {
@@ -422,9 +439,12 @@ async fn pem_file_may_have_any_line_endings_and_encoding_or_be_a_pipe() {
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     for file in [pki.files("client").cert, pki.files("client").key] {
         let text = fs::read_to_string(&file).unwrap().replace('\n', "\r\n");
-        let swapped = utf16(&text).chunks(2).flat_map(|it| [it[1], it[0]]).collect();
+        fs::write(&file, utf16(&text)).unwrap();
+        let error = Port::new(&pki.files("client"), &Callers::Anyone, false).unwrap_err();
+        assert!(error.problem.contains("UTF-16 without a byte order mark"), "{error}");
         let marked = format!("\u{feff}{text}");
-        for bytes in [utf16(&marked), utf16(&text), swapped, marked.into_bytes()] {
+        let swapped = utf16(&marked).chunks(2).flat_map(|it| [it[1], it[0]]).collect();
+        for bytes in [utf16(&marked), swapped, marked.into_bytes()] {
             fs::write(&file, bytes).unwrap();
             assert_eq!(pki.present("client", "root").await, Ok(()));
         }

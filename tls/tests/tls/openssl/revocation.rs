@@ -279,7 +279,9 @@ fn file_is_used_whole_or_refused() {
     let Some(pki) = pki() else { return };
     let pem = pki.list("root", &["alice"], "");
     let der = RevocationList::parse(pem.as_bytes()).unwrap()[0].der().to_vec();
-    let utf16: Vec<_> = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<_> =
+        format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert!(RevocationList::parse(&utf16[2..]).is_err(), "UTF-16 needs its byte order mark");
     let (headless, relabelled) = (&pem[pem.len() - 40..], pem.replace("X509 CRL", "CRL"));
     let base64 = base64(&pem);
     let texts = [headless, &relabelled, &base64].map(str::as_bytes);
