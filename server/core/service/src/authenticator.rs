@@ -32,11 +32,11 @@ const HASHING_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNINGS_MAX: usize = 1_000;
 /// Delay before a failed login is reported. The delay gives a follower time to learn of a new user,
 /// and keeps the response time from revealing whether the user exists.
-pub const REJECTION_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const REJECTION_DELAY: Duration = Duration::from_millis(250);
 
 /// Verifies credentials, and throttles the clients whose logins fail.
 #[derive(Debug)]
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     hashing: Arc<Semaphore>,
     /// The part of `hashing` for users with many recent failures.
     paced_hashing: Arc<Semaphore>,
@@ -93,7 +93,7 @@ impl Authenticator {
     ///
     /// `has_loaded_users` is false while the node is still replaying its log. A failed login then
     /// gets a retryable error, because the user may exist in entries not yet applied.
-    pub async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         (login, source): (Login, Source),
         state: &RwLock<State>,
@@ -105,15 +105,7 @@ impl Authenticator {
                 if is_jwt(token.as_bytes())
                     && Caller::from_token(&token, &state.read()).is_none() =>
             {
-                let login = self.verify_jwt(token.as_bytes(), source).map_err(|error| {
-                    self.jwts.get().map_or_else(|| error.into(), |jwts| jwts.refusal(error))
-                });
-                return login.map(Caller::from_jwt).inspect_err(|error| {
-                    // The caller audits the other refusals.
-                    if error.code == ErrorCode::Unavailable {
-                        audit::rejected(source, UNKNOWN_USER, &error.message);
-                    }
-                });
+                return Ok(Caller::from_jwt(self.verify_jwt(token.as_bytes(), source)?));
             }
             Login::Token(token) => {
                 let caller = authenticate_token(&token, state, reject_at).await;
@@ -360,7 +352,7 @@ async fn authenticate_token(
 
 /// Returns the retryable error for a node that is still replaying its log. The client's user may be
 /// in an entry that the node has not applied yet.
-pub fn users_not_loaded() -> Error {
+pub(crate) fn users_not_loaded() -> Error {
     let message =
         "this node has just started and has not loaded all users yet; retry, or use another node";
     Error::not_done(ErrorCode::Unavailable, message)
@@ -368,7 +360,7 @@ pub fn users_not_loaded() -> Error {
 
 /// Returns the retryable error for a request that was checked against outdated users or
 /// permissions.
-pub fn permissions_changed() -> Error {
+pub(crate) fn permissions_changed() -> Error {
     let message = "users or permissions changed while the request was in flight; retry it";
     Error::not_done(ErrorCode::Unavailable, message).with_retry_after_ms(1)
 }

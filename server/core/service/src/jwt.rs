@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aws_lc_rs::digest::{SHA256, digest};
 use jsonwebtoken::Algorithm;
 use parking_lot::Mutex;
-use protocol::{Error, ErrorCode};
 
 pub use self::error::JwtError;
 use self::keys::Key;
@@ -40,8 +39,6 @@ mod token;
 
 /// The size limit of a token. A native client's token must also fit in its handshake.
 pub const JWT_BYTES_MAX: usize = 14 << 10;
-/// How long after a token's expiry, or the removal of a key, a refusal has a retryable code.
-const RENEWAL_GRACE_MS: u64 = 60_000;
 /// The number of verified tokens above which those without a connection are forgotten.
 const CACHED_LOGINS_MAX: usize = 10_000;
 /// The number of failed signature checks per second after which a host's new tokens must wait.
@@ -66,8 +63,6 @@ struct Tables {
     /// The wall clock, in Unix milliseconds.
     now_ms: u64,
     keys: Arc<Vec<Key>>,
-    /// When a key was last removed, in Unix milliseconds.
-    removal_ms: Option<u64>,
     logins: BTreeMap<Hash, Verified>,
     /// The tokens whose signature check has failed in the current second.
     failed_tokens: BTreeMap<Hash, JwtError>,
@@ -94,9 +89,6 @@ impl Verifier {
     /// Replaces the keys, and ends the logins whose key is not among them.
     pub fn set_keys(&self, keys: KeySet) {
         let (keys, mut tables) = (keys.into_keys(), self.tables.lock());
-        if tables.keys.iter().any(|key| !keys.contains(key)) {
-            tables.removal_ms = Some(tables.now_ms);
-        }
         tables.end_logins(|it| !keys.iter().any(|key| key.replaces(&it.key, it.algorithm)));
         tables.failed_tokens.clear();
         tables.keys = Arc::new(keys);
@@ -140,7 +132,7 @@ impl Verifier {
         let result = self.find_or_verify(token, host);
         let index = match result {
             Ok(_) => 0,
-            Err(JwtError::Expired { .. }) => 1,
+            Err(JwtError::Expired) => 1,
             Err(JwtError::Throttled) => 3,
             Err(_) => 2,
         };
@@ -149,24 +141,6 @@ impl Verifier {
             self.unknown_keys.fetch_add(1, Ordering::Relaxed);
         }
         result
-    }
-
-    /// Returns the error for a handshake whose token was refused.
-    ///
-    /// The client libraries of 0.1.5 do not retry `unauthenticated`. For them, the code is
-    /// retryable for a minute after the event that may have invalidated the token.
-    pub(crate) fn refusal(&self, error: JwtError) -> Error {
-        let tables = self.tables.lock();
-        let since_ms = if let JwtError::Expired { at_ms } = error {
-            Some(at_ms)
-        } else {
-            let lacks_key = matches!(error, JwtError::UnknownKey | JwtError::Signature);
-            tables.removal_ms.filter(|_| lacks_key)
-        };
-        if since_ms.is_some_and(|it| tables.now_ms.abs_diff(it) < RENEWAL_GRACE_MS) {
-            return Error::not_done(ErrorCode::Unavailable, error.to_string());
-        }
-        error.into()
     }
 
     fn find_or_verify(&self, text: &[u8], host: Option<IpAddr>) -> Result<Arc<JwtLogin>, JwtError> {

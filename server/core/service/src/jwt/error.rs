@@ -39,10 +39,7 @@ pub enum JwtError {
     NoExpiry,
     /// The token has expired.
     #[error("the JWT has expired; renew it")]
-    Expired {
-        /// The token's expiry, in Unix milliseconds.
-        at_ms: u64,
-    },
+    Expired,
     /// The token's validity has not begun.
     #[error("the JWT is not valid yet (nbf); check the clocks of its issuer and of this node")]
     NotYetValid,

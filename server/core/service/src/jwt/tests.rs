@@ -242,21 +242,20 @@ fn etcd_token_needs_its_own_policy() {
     let verifier = Verifier::new(policy, keys(&issuer.pem()), NOW_MS);
     assert_eq!(user(&verifier, &token).unwrap(), "etcd:a%20b");
     let expired = issuer.sign(&json!({ "username": "ann", "exp": 1 }));
-    assert_eq!(user(&verifier, &expired), Err(JwtError::Expired { at_ms: 1_000 }));
+    assert_eq!(user(&verifier, &expired), Err(JwtError::Expired));
 }
 
 #[test]
-fn login_ends_at_its_expiry_and_the_refusal_is_retryable_for_a_minute() {
+fn login_ends_at_its_expiry_and_the_token_is_then_unauthenticated() {
     let issuer = Issuer::new(1);
     let (verifier, token) = (issuer.verifier(), issuer.token("ann", NOW_S + 1));
     let login = verifier.verify(token.as_bytes(), None).unwrap();
     verifier.advance(NOW_MS + 999);
     assert!(!login.has_ended());
-    for (ms, code) in [(1_000, ErrorCode::Unavailable), (61_000, ErrorCode::Unauthenticated)] {
-        verifier.advance(NOW_MS + ms);
-        assert!(login.has_ended());
-        assert_eq!(verifier.refusal(user(&verifier, &token).unwrap_err()).code, code);
-    }
+    verifier.advance(NOW_MS + 1_000);
+    assert!(login.has_ended());
+    let refusal = Error::from(user(&verifier, &token).unwrap_err());
+    assert_eq!(refusal.code, ErrorCode::Unauthenticated);
 }
 
 #[test]
@@ -272,22 +271,6 @@ fn removing_a_key_ends_only_its_own_logins() {
     assert_eq!(user(&verifier, &tokens[0]), Err(JwtError::Signature));
     verifier.set_keys(keys(&jwks(&[])));
     assert!(logins[1].has_ended());
-}
-
-#[test]
-fn refusal_is_retryable_for_a_minute_after_the_removal_of_a_key() {
-    let (old, new) = (Issuer::new(1), Issuer::new(2));
-    let verifier = old.verifier();
-    let codes = || {
-        [JwtError::Signature, JwtError::UnknownKey, JwtError::Audience]
-            .map(|error| verifier.refusal(error).code == ErrorCode::Unavailable)
-    };
-    verifier.set_keys(keys(&[old.pem(), new.pem()].concat()));
-    assert_eq!(codes(), [false; 3]);
-    verifier.set_keys(keys(&new.pem()));
-    assert_eq!(codes(), [true, true, false]);
-    verifier.advance(NOW_MS + RENEWAL_GRACE_MS);
-    assert_eq!(codes(), [false; 3]);
 }
 
 /// Regression: no metric showed that the issuer had begun to sign with a key that the node lacked.
@@ -333,7 +316,7 @@ fn verify_during(change: impl FnOnce(&mut Tables, &str)) -> Result<Arc<JwtLogin>
 #[test]
 fn token_that_expires_or_loses_its_key_during_its_check_is_refused() {
     let expired = verify_during(|tables, _| tables.now_ms += 1_000);
-    assert_eq!(expired, Err(JwtError::Expired { at_ms: NOW_MS + 1_000 }));
+    assert_eq!(expired, Err(JwtError::Expired));
     assert_eq!(verify_during(|tables, _| tables.keys = Arc::default()), Err(JwtError::UnknownKey));
 }
 

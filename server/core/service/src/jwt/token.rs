@@ -115,7 +115,7 @@ impl Policy {
         let expires_ms = token.time_ms("exp")?.or((!self.requires_expiry).then_some(u64::MAX));
         let expires_ms = expires_ms.ok_or(JwtError::NoExpiry)?;
         if expires_ms <= now_ms {
-            return Err(JwtError::Expired { at_ms: expires_ms });
+            return Err(JwtError::Expired);
         }
         if token.time_ms("nbf")?.is_some_and(|it| it.saturating_sub(now_ms) > CLOCK_SKEW_MS) {
             return Err(JwtError::NotYetValid);
