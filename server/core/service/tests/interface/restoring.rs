@@ -87,14 +87,17 @@ fn marker_of_an_earlier_release_blocks_nothing() {
 }
 
 #[test]
-fn earlier_release_can_restart_a_blocking_import() {
+fn only_the_importer_restarts_a_blocking_import() {
     let cluster = &mut Cluster::start(3);
     begin(cluster, ImportMarker::BLOCKING + 1);
-    let mut client = Client::of(cluster, cluster.follower());
-    let changes = Vec::new();
-    let restart = ImportBatch { import: 8, sequence: 1, step: ImportStep::Restart, changes };
-    call(cluster, &mut client, BulkRequest::Import(restart)).unwrap();
-    call(cluster, &mut client, get("a")).unwrap();
+    let node = cluster.follower();
+    let (mut client, mut importer) = (Client::of(cluster, node), importer(cluster, node));
+    let (sequence, step) = (ImportMarker::BLOCKING + 1, ImportStep::Restart);
+    let restart =
+        || BulkRequest::Import(ImportBatch { import: 8, sequence, step, changes: Vec::new() });
+    let error = call(cluster, &mut client, restart()).unwrap_err();
+    assert_eq!((error.code, error.certainty), (ErrorCode::Unavailable, Certainty::NotDone));
+    call(cluster, &mut importer, restart()).unwrap();
 }
 
 #[test]

@@ -2,9 +2,9 @@
 //!
 //! | request | ordinary client | importer |
 //! | --- | --- | --- |
-//! | keys, znodes, leases, locks, watches, compaction | refused | allowed |
+//! | keys, znodes, leases, locks, watches, compaction, import batches | refused | allowed |
 //! | users, roles and the import marker | allowed | allowed |
-//! | sessions, members, status, import batches | allowed | allowed |
+//! | sessions, members, status | allowed | allowed |
 //!
 //! An importer is an administrator whose native handshake has the importer's name. The name is no
 //! secret: it prevents accidents, and an administrator could delete the marker anyway.
@@ -50,10 +50,8 @@ impl Authorizer {
 
     #[cold]
     fn is_exempt(&self, command: &CommandRef<'_>) -> bool {
-        // An earlier release restarts an import without the importer's name.
-        matches!(command, CommandRef::Import { .. })
-            || !matches!(command, CommandRef::Lease(_) | CommandRef::Tree { .. })
-                && command.first_denial(|needed| self.has_only_records(needed.target)).is_none()
+        !matches!(command, CommandRef::Lease(_) | CommandRef::Tree { .. })
+            && command.first_denial(|needed| self.has_only_records(needed.target)).is_none()
     }
 
     #[cold]
