@@ -1,13 +1,7 @@
 //! Checks whether a node would be reachable from other machines without TLS.
 //!
-//! Such a node starts only with `--insecure`. In two cases it starts without that flag and logs a
-//! warning:
-//!
-//! - A release without TLS support created its data directory.
-//! - It joins an existing cluster, whose operator has already chosen to run without TLS.
+//! Such a node starts only with `--insecure`, and then logs a warning.
 
-use engine::disk::offline::OfflineDisk;
-use replica::membership::LocalMembership;
 use tls::Callers;
 
 use crate::config::{ApiTls, NodeConfig, PortKind, is_local};
@@ -15,7 +9,7 @@ use crate::config::{ApiTls, NodeConfig, PortKind, is_local};
 /// The result of the check for ports that are reachable without TLS. It decides whether the node
 /// may start.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Every port that needs protection is on loopback or requires TLS.
     None,
     /// The node starts, and logs this warning.
@@ -25,8 +19,8 @@ pub enum Verdict {
 }
 
 /// Checks whether any listen address is reachable from other machines without TLS, and whether the
-/// flags or the data directory permit that.
-pub fn check(config: &NodeConfig) -> Verdict {
+/// flags permit that.
+pub(crate) fn check(config: &NodeConfig) -> Verdict {
     // `--metrics-listen` is exempt, because it serves only public data. `check_api` covers the etcd
     // and ZooKeeper ports.
     let kinds = [PortKind::Client, PortKind::Peer, PortKind::Admin];
@@ -39,12 +33,10 @@ pub fn check(config: &NodeConfig) -> Verdict {
              once all nodes and clients have certificates"
         )),
         Some(_) => Verdict::None,
-        None if config.insecure || config.join || is_exempt_from_tls(config) => {
-            Verdict::Warned(format!(
-                "TLS is disabled: anyone who can reach {open} can connect, and traffic is not \
+        None if config.insecure => Verdict::Warned(format!(
+            "TLS is disabled: anyone who can reach {open} can connect, and traffic is not \
                  encrypted; set --tls-cert, --tls-key and --tls-ca to require certificates"
-            ))
-        }
+        )),
         None => Verdict::Refused(format!(
             "refusing to listen without TLS: {open} would be reachable from other machines"
         )),
@@ -52,13 +44,13 @@ pub fn check(config: &NodeConfig) -> Verdict {
 }
 
 /// Checks the exposure of the etcd port.
-pub fn check_etcd(config: &NodeConfig) -> Verdict {
+pub(crate) fn check_etcd(config: &NodeConfig) -> Verdict {
     let etcd = &config.etcd;
     check_api(config, PortKind::Etcd, etcd.tls.as_ref(), etcd.plaintext)
 }
 
 /// Checks the exposure of the ZooKeeper port.
-pub fn check_zookeeper(config: &NodeConfig) -> Verdict {
+pub(crate) fn check_zookeeper(config: &NodeConfig) -> Verdict {
     let (port, kind) = (&config.zookeeper, PortKind::ZooKeeper);
     let verdict = check_api(config, kind, port.tls.as_ref(), port.plaintext);
     match reachable(config, kind, |has_tls| has_tls) {
@@ -73,7 +65,7 @@ pub fn check_zookeeper(config: &NodeConfig) -> Verdict {
 }
 
 /// Checks whether other machines can reach the etcd or ZooKeeper port without TLS or without a
-/// client certificate. The exemptions of the native ports do not apply.
+/// client certificate. `--insecure` and `--tls-optional` do not apply.
 fn check_api(
     config: &NodeConfig,
     kind: PortKind,
@@ -105,15 +97,6 @@ fn reachable(config: &NodeConfig, kind: PortKind, select: fn(bool) -> bool) -> O
     let addresses = config.addresses(kind).into_iter().filter(|it| select(it.has_tls));
     let open: Vec<&str> = addresses.map(|it| it.address).filter(|it| !is_local(it)).collect();
     (!open.is_empty()).then(|| format!("{} {}", kind.flag(), open.join(",")))
-}
-
-/// Whether the data directory allows running without TLS and without `--insecure`. This applies if
-/// the directory predates TLS support, or if its node joined a cluster without TLS. The exemption
-/// ends once the node has required TLS.
-fn is_exempt_from_tls(config: &NodeConfig) -> bool {
-    let Ok(disk) = OfflineDisk::open(&config.data, |_| {}) else { return false };
-    let Ok(meta) = engine::read_meta(disk, &config.data) else { return false };
-    LocalMembership::decode(&meta.application).is_ok_and(|charter| !charter.is_guarded)
 }
 
 #[cfg(test)]
@@ -176,6 +159,15 @@ mod tests {
         assert_eq!(verdict(&[open, cert, key, ca]), Verdict::None);
         let migrating = [open, cert, key, ca, ("zookeeper-tls-optional", "true")];
         assert!(matches!(verdict(&migrating), Verdict::Warned(_)));
+    }
+
+    /// Regression test: with `--join`, a node served plaintext to other machines without the flag.
+    #[test]
+    fn joining_node_requires_tls_or_insecure() {
+        let [id, peers] = [("id", "2"), ("peers", "1=10.0.0.1:7410,2=10.0.0.2:7410")];
+        let verdict = |flag| check(&config(&[id, peers, ("join", "true"), ("insecure", flag)]));
+        assert!(matches!(verdict("false"), Verdict::Refused(_)));
+        assert!(matches!(verdict("true"), Verdict::Warned(_)));
     }
 
     #[test]

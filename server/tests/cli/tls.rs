@@ -1,15 +1,16 @@
 //! Tests of clusters with TLS: client authentication, error messages, and a rolling switch to TLS.
 
 use std::net::Shutdown;
+use std::process::Command;
 
 use kit::cluster::Port;
-use kit::ports;
+use kit::{Capability, ports, require};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::http::{post, read_to_end, send};
 use crate::support::{
-    Certificates, Cluster, Node, block_on, layout, run, run_until_timeout, words,
+    Certificates, Cluster, Dir, Node, block_on, layout, run, run_until_timeout, words,
 };
 use crate::znodes::session::Session;
 
@@ -77,6 +78,21 @@ fn externally_reachable_node_does_not_start_without_tls() {
     serve("--tls-optional").expect(2, &["requires TLS to be configured"]);
     serve("--tls-cert node.crt --tls-key admin.key --tls-ca ca.crt")
         .expect(2, &["admin.key: the private key does not match the certificate in"]);
+}
+
+/// Regression test: a directory of 0.1.0 served plaintext to other machines without `--insecure`.
+#[test]
+fn directory_from_before_tls_needs_insecure_too() {
+    const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/6152b35/plain.tar.xz");
+    if !["tar", "xz"].map(Capability::Program).into_iter().all(require) {
+        return;
+    }
+    let dir = Dir::new();
+    run(Command::new("tar").args(["-xJf", DATA, "-C"]).arg(dir.root())).expect(0, &[]);
+    let check = "config check --data 1 --value-bytes-max 64KiB --listen 0.0.0.0:7400 \
+        --advertise db1:7400";
+    dir.run(&words(check)).expect(2, &["reachable from other machines", "--insecure"]);
+    dir.run(&words(&format!("{check} --insecure"))).expect(0, &["TLS is disabled"]);
 }
 
 #[test]

@@ -116,14 +116,6 @@ pub(super) async fn become_member(
     // A node with a stored membership record is already a member. A decoding error is impossible
     // here, because `new_gate` has already decoded the same record.
     if let Ok(Some(record)) = stored_membership(engine) {
-        let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
-        if record.is_guarded || !is_strict {
-            return Ok(Some(record));
-        }
-        // The node now requires TLS. Record that, so that the node refuses a later start without
-        // the TLS flags.
-        let record = LocalMembership { is_guarded: true, ..record };
-        engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
         return Ok(Some(record));
     }
     let alone = links.founder.lock().bootstrap_alone();
@@ -145,11 +137,6 @@ pub(super) async fn become_member(
             Some(PeerEvent::Stop) | None => return Ok(None),
         },
     };
-    // The startup check for ports without TLS applies to the new data directory, unless the node
-    // joined a cluster without TLS. Such a node may keep running without TLS, and does not need
-    // `--insecure`.
-    let is_guarded = config.tls.is_some() || !config.join;
-    let record = LocalMembership { is_guarded, ..record };
     engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
     links.become_member(&record);
     tracing::info!(cluster = %record.founding.cluster_id(), "this node is now a cluster member");
