@@ -49,9 +49,7 @@ pub use memory::MemorySettings;
 pub(crate) use memory::log_cache_bytes;
 pub use origin::Origin;
 pub use settings::{SETTINGS, Setting};
-pub use support::address::check_address;
 pub(crate) use support::address::{is_local, is_localhost, is_wildcard};
-pub use support::units::{parse_bytes, parse_duration};
 pub(crate) use variables::ignored_variables;
 pub use variables::unknown_variables;
 
@@ -197,8 +195,8 @@ pub struct NodeConfig {
     pub insecure: bool,
     /// The only user whose certificate is admitted while authentication is disabled.
     pub initial_admin: Option<String>,
-    /// Which names in a client certificate identify its user. `None` selects the cluster's default.
-    pub certificate_rule: Option<service::CertificateRule>,
+    /// Which names in a client certificate identify its user.
+    pub certificate_rule: service::CertificateRule,
     /// The JWTs with which clients may log in.
     pub jwt: JwtConfig,
     /// The port that serves etcd's API.
@@ -256,8 +254,6 @@ pub struct NodeConfig {
     pub election_timeout_ms: u64,
     /// Number of threads that serve clients. 0 means one per core, up to 8.
     pub client_threads: usize,
-    /// Has no effect.
-    pub spin_us: u64,
     /// Number of threads that decode the checkpoint at startup. 0 means one per core, up to 8.
     pub recovery_threads: usize,
 }
@@ -288,7 +284,7 @@ pub struct TlsConfig {
 impl TlsConfig {
     /// The certificate files that this node presents to clients and peers. CA files are not listed:
     /// a node trusts a CA regardless of its validity period, so an expired CA breaks no connection.
-    pub fn presented_files(&self) -> Vec<PathBuf> {
+    pub(crate) fn presented_files(&self) -> Vec<PathBuf> {
         let mut files = vec![self.identity.cert.clone(), self.peer_identity.cert.clone()];
         files.dedup();
         files

@@ -63,6 +63,14 @@ fn check_and_print_support_json_output() {
     }
 }
 
+#[test]
+fn hidden_setting_is_accepted_but_not_in_the_help() {
+    let help = run(&mut holdfast(&["serve", "--help"])).expect(0, &[]);
+    assert!(!help.text().contains("--tick-ms"), "{}", help.text());
+    let printed = run(&mut holdfast(&["config", "print", "--tick-ms", "5"])).expect(0, &[]);
+    assert!(printed.text().contains("\ntick_ms = 5 # --tick-ms\n"), "{}", printed.text());
+}
+
 /// Regression test: missing certificate files were reported only when the node started.
 #[test]
 fn check_reads_the_certificates() {

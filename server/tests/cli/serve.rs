@@ -130,7 +130,7 @@ fn lines_have_a_priority_only_if_stderr_is_the_journal() {
 fn examples_of_the_help_pass_validation() {
     let dir = Dir::new();
     let run_there = |arguments: &[&str]| dir.run(arguments).expect(0, &[]);
-    for kind in [&["authority"][..], &["node", "10.0.0.1"], &["node", "10.0.0.4"]] {
+    for kind in [&["ca"][..], &["node", "10.0.0.1"], &["node", "10.0.0.4"]] {
         run_there(&[&["cert"], kind].concat());
     }
     let help = run_there(&["serve", "--help"]).text().replace("\\\n", "");

@@ -8,10 +8,10 @@ use super::{NodeConfig, SETTINGS, Setting};
 const BEGIN: &str = "<!-- settings: written by the tests -->\n";
 const END: &str = "<!-- end of settings -->\n";
 
-/// A Markdown table with one row per setting.
+/// A Markdown table with one row per setting that the help shows.
 fn table() -> String {
     let mut table = "| flag | default | what it does |\n| --- | --- | --- |\n".to_owned();
-    for setting in SETTINGS {
+    for setting in SETTINGS.iter().filter(|setting| !setting.is_hidden()) {
         let value = if setting.value_name.is_empty() { "" } else { " " };
         let flag = format!("--{}{value}{}", setting.flag, setting.value_name);
         let help =

@@ -93,6 +93,7 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "peer-listen" => config.peer_listen.clone(),
         "advertise" => config.advertise.clone(),
         "data" => config.data.to_str()?.to_owned(),
+        "certificate-names" => config.certificate_rule.to_string(),
         "io" => config.io.to_string(),
         "zookeeper-sasl-superuser" => {
             zookeeper.sasl_superuser.as_deref().unwrap_or("none").to_owned()
@@ -117,7 +118,6 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "heartbeat-ms" => config.heartbeat_ms.to_string(),
         "election-timeout-ms" => config.election_timeout_ms.to_string(),
         "client-threads" => config.client_threads.to_string(),
-        "spin-us" => config.spin_us.to_string(),
         "recent-bytes-max" => size(config.recent_bytes_max as u64),
         "cache-bytes-max" => size(config.cache_bytes_max as u64),
         "clean-below-percent" => config.clean_below_percent.to_string(),
@@ -244,7 +244,6 @@ mod tests {
             "tls_allow_invalid",
             "insecure",
             "initial_admin",
-            "certificate_names",
             "space_max",
             "memory_max",
             "history_bytes_max",

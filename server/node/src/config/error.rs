@@ -34,6 +34,16 @@ pub enum ConfigError {
         /// section header.
         meant: Option<String>,
     },
+    /// The file contains a setting that no longer exists.
+    #[error("{}, line {line}: `{key}` is no longer a setting; remove this line", path.display())]
+    RemovedKey {
+        /// The configuration file.
+        path: PathBuf,
+        /// The line number, starting at 1.
+        line: usize,
+        /// The setting's key.
+        key: String,
+    },
     /// A setting appears after `[peers]`, so TOML treats it as part of that table.
     #[error(
         "{}, line {line}: `{key}` is in the [peers] table, which may contain only nodes; move it \

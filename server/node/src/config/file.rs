@@ -80,6 +80,10 @@ impl File<'_> {
 
     fn unknown(&self, line: usize, key: &str, value: &DeValue<'_>, layers: &mut Layers) {
         let (path, key) = (self.path.to_owned(), key.to_owned());
+        // Every file that `config print` of 0.1.6 has written contains this key.
+        if key == "spin_us" {
+            return layers.add_key_error(None, ConfigError::RemovedKey { path, line, key });
+        }
         if matches!(value, DeValue::Table(_)) {
             return layers.add_file_error(ConfigError::UnknownKey { path, line, key, meant: None });
         }

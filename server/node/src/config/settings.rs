@@ -27,6 +27,16 @@ mod members;
 mod values;
 mod zookeeper;
 
+/// The settings that exist for tests and benchmarks.
+const HIDDEN: [&str; 6] = [
+    "tick-ms",
+    "inflight-frames-max",
+    "recent-bytes-max",
+    "recovery-threads",
+    "clean-below-percent",
+    "clean-bytes-per-second",
+];
+
 /// One setting of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
@@ -67,6 +77,11 @@ impl Setting {
     /// The name of the setting's environment variable.
     pub fn env_name(&self) -> String {
         format!("HOLDFAST_{}", self.key().to_uppercase())
+    }
+
+    /// Whether the help and the manual omit the setting. A node accepts it like any other.
+    pub fn is_hidden(&self) -> bool {
+        HIDDEN.contains(&self.flag)
     }
 
     /// Whether the value is a comma-separated list. Such a setting also takes a repeated flag and a
@@ -135,7 +150,7 @@ impl Default for Draft {
             tls: None,
             insecure: false,
             initial_admin: None,
-            certificate_rule: None,
+            certificate_rule: service::CertificateRule::Unified,
             jwt: JwtConfig::default(),
             etcd: EtcdConfig::default(),
             zookeeper: ZooKeeperConfig::default(),
@@ -162,7 +177,6 @@ impl Default for Draft {
             stale_reads_max: None,
             election_timeout_ms: 250,
             client_threads: 0,
-            spin_us: 0,
             recovery_threads: 0,
         };
         Draft {

@@ -110,6 +110,11 @@ fn non_utf8_variable_is_rejected() {
 }
 
 #[test]
+fn removed_key_is_rejected_with_the_advice_to_remove_it() {
+    assert_rejected(file("id = 1\nspin_us = 0\n", &[], &[]), &["line 2", "`spin_us`", "remove"]);
+}
+
+#[test]
 fn utf16_file_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");

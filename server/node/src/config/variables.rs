@@ -129,16 +129,7 @@ fn distance(known: &str, given: &str) -> usize {
     if given.starts_with(known) || known.starts_with(given) {
         return given.len().abs_diff(known.len()) / 2;
     }
-    let mut row: Vec<usize> = (0..=given.len()).collect();
-    for (line, one) in known.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], line + 1);
-        for (column, other) in given.bytes().enumerate() {
-            let changed = diagonal + usize::from(one != other);
-            diagonal = row[column + 1];
-            row[column + 1] = changed.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[given.len()]
+    strsim::levenshtein(known, given)
 }
 
 #[cfg(test)]

@@ -193,9 +193,7 @@ fn detach(
     close_sessions(&mut state, at.index)?;
     state.recover_counters(bound, Clock::start().wall_ms())?;
 
-    // Client certificates must identify the same users as in the former cluster.
-    let rule = service::CertificateRule::of_cluster(&former.founding);
-    let incarnation = rule.mark(u128::from_le_bytes(random()?));
+    let incarnation = service::CertificateRule::mark_unified(u128::from_le_bytes(random()?));
     let founding = InitialMembership::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
     let admitted = LogIndex(at.index);
     let record = LocalMembership { founding, admitted, doubt: None, discarded: None, ..former };

@@ -25,7 +25,7 @@ const FURTHER_FRAME_BYTES: usize = 256 << 10;
 const REPLAY_DIVISOR: u64 = 8;
 
 pub(super) fn identity(node: u64) -> io::Result<Identity> {
-    let incarnation = service::CertificateRule::Unified.mark(u128::from_le_bytes(random()?));
+    let incarnation = service::CertificateRule::mark_unified(u128::from_le_bytes(random()?));
     Ok(Identity { node, incarnation, log_id: u128::from_le_bytes(random()?) })
 }
 

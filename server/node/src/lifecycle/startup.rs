@@ -22,7 +22,7 @@ use service::counters::ClientCounters;
 use service::inbox::Inbox;
 use service::inline_slots::InlineSlots;
 use service::listener::Phase;
-use service::{CertificateRule, ReplicaView, Service, ServiceOptions};
+use service::{ReplicaView, Service, ServiceOptions};
 use support::clock::Clock;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -213,8 +213,7 @@ impl Startup {
             node: self.config.id,
         };
         let service = Service::new(ReplicaView::of(&replica), options);
-        let rule = CertificateRule::of_cluster(&record.founding);
-        service.set_certificate_rule(self.config.certificate_rule.unwrap_or(rule));
+        service.set_certificate_rule(self.config.certificate_rule);
         if let Some(name) = &self.config.initial_admin {
             service.set_initial_admin(name);
         }

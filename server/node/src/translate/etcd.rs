@@ -13,7 +13,7 @@ mod yaml;
 use std::collections::BTreeMap;
 
 use support::address::{is_wildcard, parse_endpoint};
-use support::units::parse_duration;
+use support::units::parse_go_duration;
 
 use self::flags::Flags;
 pub use self::input::EtcdInput;
@@ -296,7 +296,7 @@ fn take_duration_ms(draft: &mut Draft<'_>, name: &str) -> Result<Option<u64>, Tr
 }
 
 fn duration_ms(name: &str, value: &str) -> Result<u64, TranslateError> {
-    let time = parse_duration(value);
+    let time = parse_go_duration(value);
     let time = time.map_err(|allowed| invalid(name, format!("`{value}` is not {allowed}")))?;
     Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }

@@ -1,6 +1,7 @@
 //! Tests that all ports of a node identify, throttle and audit a client in the same way.
 
 use bytes::BytesMut;
+use engine::disk::open::{Backend, open_disk};
 use kit::cluster::Port;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use serde_json::json;
@@ -26,11 +27,15 @@ impl Site {
     /// Starts a node with the user `app`, who has no permissions, and the administrator `root`.
     fn start(flags: &[&str]) -> Site {
         let site = Site::without_authentication(flags);
+        site.add_users();
+        site
+    }
+
+    fn add_users(&self) {
         let add = ["user", "add", "--new-password-file", "password"];
         for user in [&["app"][..], &["root", "--role", "admin"]] {
-            site.native("admin", &[&add, user].concat()).expect(0, &[]);
+            self.native("admin", &[&add, user].concat()).expect(0, &[]);
         }
-        site
     }
 
     fn without_authentication(flags: &[&str]) -> Site {
@@ -161,8 +166,27 @@ fn certificate_is_the_same_user_on_all_ports_of_a_new_cluster() {
     }
 }
 
+/// Regression test: a cluster from before 0.1.4 defaulted to `per-port`, so one certificate could
+/// be two users.
 #[test]
-fn certificate_keeps_its_earlier_identity_on_each_port_with_a_warning() {
+fn cluster_without_the_mark_of_unified_names_refuses_an_ambiguous_certificate() {
+    let mut site = Site::without_authentication(&[]);
+    site.node.stop();
+    // The node bootstraps again, with an incarnation that lacks the mark.
+    let dir = site.node.directory();
+    let (disk, _) = open_disk(&dir, Backend::Syscall).unwrap();
+    engine::change_meta(disk, &dir, |meta| {
+        (meta.log_id, meta.incarnation) = (!meta.log_id, 1);
+        meta.application.clear();
+    })
+    .unwrap();
+    site.node.start_again();
+    site.add_users();
+    assert_eq!(site.identities("ambiguous"), ["none", "none", "none"]);
+}
+
+#[test]
+fn per_port_rule_gives_a_certificate_a_user_on_each_port_with_a_warning() {
     let mut site = Site::start(&["--certificate-names", "per-port"]);
     assert_eq!(site.identities("common"), ["none", "app", "none"]);
     assert_eq!(site.identities("alternative"), ["app", "none", "some"]);

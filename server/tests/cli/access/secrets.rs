@@ -80,7 +80,7 @@ fn secret_files_may_be_utf16_and_tokens_are_trimmed() {
         node.files().write("file", bytes);
         node.run(&["get", "app/a", "--token-file", "file"]).expect(0, &[]);
     }
-    node.files().write("file", utf16("sésame \r\n"));
+    node.files().write("file", utf16("\u{feff}sésame \r\n"));
     root(&["user", "password", "root", "--new-password-file", "file"]);
     node.files().write("password", "sésame \n");
     root(&["get", "app/a"]);

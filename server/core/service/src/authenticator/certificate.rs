@@ -11,16 +11,15 @@ use std::fmt;
 use std::str::FromStr;
 
 use etcd_auth::Namespace;
-use replica::membership::{InitialMembership, Member};
 use state::{ADMINISTRATOR_NAME, AccessControl};
-use support::certificates::{Certificate, Names, USER_SCHEME};
+use support::certificates::{Names, USER_SCHEME};
 use tls::CertificateDer;
 
 use super::caller::{Caller, Proof, users_among};
 use crate::api::source::Api;
 
-/// The bits of an incarnation that record the [`CertificateRule`], and their value for
-/// [`CertificateRule::Unified`]. Releases before 0.1.4 chose all bits at random.
+/// The bits of an incarnation that hold the mark of [`CertificateRule::mark_unified`], and their
+/// value.
 const MARK_BITS: u128 = 0xffff_ffff << 48;
 const UNIFIED_MARK: u128 = 0x756e_6966 << 48;
 
@@ -39,9 +38,9 @@ pub struct ClientCertificate {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum CertificateRule {
     /// The etcd port reads the common name, and the other ports read the alternative names.
-    #[default]
     PerPort,
     /// Every port reads all names, and refuses a certificate that names several users.
+    #[default]
     Unified,
 }
 
@@ -75,28 +74,11 @@ impl ClientCertificate {
     }
 }
 
-impl From<Certificate> for ClientCertificate {
-    fn from(certificate: Certificate) -> ClientCertificate {
-        ClientCertificate { alternative_names: certificate.names, ..ClientCertificate::default() }
-    }
-}
-
 impl CertificateRule {
-    /// Returns the default rule of a cluster: [`Unified`](CertificateRule::Unified) if the
-    /// incarnations of all initial members are [marked](CertificateRule::mark) with it. Every member
-    /// knows the initial membership, and it never changes.
-    pub fn of_cluster(initial: &InitialMembership) -> CertificateRule {
-        let is_marked = |member: &Member| member.incarnation & MARK_BITS == UNIFIED_MARK;
-        let is_unified = initial.members().iter().all(is_marked);
-        if is_unified { CertificateRule::Unified } else { CertificateRule::PerPort }
-    }
-
-    /// Records this rule in the random incarnation of a new data directory.
-    pub fn mark(self, incarnation: u128) -> u128 {
-        match self {
-            CertificateRule::PerPort => incarnation,
-            CertificateRule::Unified => incarnation & !MARK_BITS | UNIFIED_MARK,
-        }
+    /// Marks the random incarnation of a new data directory. After a rollback, 0.1.6 defaults to
+    /// [`Unified`](CertificateRule::Unified) only if all initial members have this mark.
+    pub fn mark_unified(incarnation: u128) -> u128 {
+        incarnation & !MARK_BITS | UNIFIED_MARK
     }
 
     /// Returns who a client of `api` with this certificate claims to be.
@@ -156,20 +138,11 @@ fn distinct(names: impl Iterator<Item = String>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use raft::NodeId;
-
     use super::*;
 
     #[test]
-    fn cluster_is_unified_only_if_all_initial_members_are_marked() {
-        let rule = |incarnations: [u128; 2]| {
-            let members = (1..).zip(incarnations);
-            let members = members.map(|(id, incarnation)| Member { id: NodeId(id), incarnation });
-            CertificateRule::of_cluster(&InitialMembership::new(members.collect()).unwrap())
-        };
-        let marked = CertificateRule::Unified.mark(u128::MAX);
+    fn mark_keeps_the_other_bits_of_an_incarnation() {
+        let marked = CertificateRule::mark_unified(u128::MAX);
         assert_eq!(marked, 0xffff_ffff_ffff_756e_6966_ffff_ffff_ffff);
-        assert_eq!(rule([marked, CertificateRule::Unified.mark(1)]), CertificateRule::Unified);
-        assert_eq!(rule([marked, CertificateRule::PerPort.mark(1)]), CertificateRule::PerPort);
     }
 }

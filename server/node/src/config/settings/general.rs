@@ -199,9 +199,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "unified|per-port",
         help: "Which names in a client certificate identify its user: all of them on every port, \
                refusing an ambiguous certificate, or the common name on the etcd port and the \
-               alternative names elsewhere [default: unified, or per-port in a cluster created \
-               before 0.1.4]",
-        set: |draft, text| text.parse().map(|rule| draft.config.certificate_rule = Some(rule)),
+               alternative names elsewhere [default: unified]",
+        set: |draft, text| text.parse().map(|rule| draft.config.certificate_rule = rule),
     },
     Setting {
         flag: "io",
@@ -397,12 +396,6 @@ pub(super) const SETTINGS: &[Setting] = &[
         value_name: "N",
         help: "Number of threads that serve clients; 0 means one per core, up to 8 [default: 0]",
         set: |draft, text| number(text, 0..=256).map(|count| draft.config.client_threads = count),
-    },
-    Setting {
-        flag: "spin-us",
-        value_name: "N",
-        help: "Has no effect; accepted because earlier releases used it for busy polling [default: 0]",
-        set: |draft, text| number(text, 0..=10_000).map(|us| draft.config.spin_us = us),
     },
     Setting {
         flag: "recent-bytes-max",
