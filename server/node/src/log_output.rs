@@ -17,22 +17,27 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 use serde_json::json;
 use tracing::{Level, Metadata};
+use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 use crate::config::LogFormat;
 
-mod filter;
 mod journal;
-
-pub use filter::filter;
 
 /// Maximum size of the queue, about 8,000 lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// How long an exiting process waits for the queue to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The log filter of `HOLDFAST_LOG`. The default level is `info`.
+pub fn filter() -> Result<EnvFilter, String> {
+    let directives = std::env::var("HOLDFAST_LOG").unwrap_or_default();
+    let builder = EnvFilter::builder().with_default_directive(Level::INFO.into());
+    builder.parse(directives).map_err(|error| format!("HOLDFAST_LOG: {error}"))
+}
 
 /// A log writer that never blocks.
 #[derive(Clone, Debug)]

@@ -122,7 +122,7 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
 #[test]
 fn client_alternating_small_and_large_requests_gets_every_response() {
     run(async {
-        let log = "info,server::connection::seats=trace";
+        let log = "info,service::native=trace";
         let mut cluster = Cluster::start(nodes(1).env("HOLDFAST_LOG", log));
         cluster.leader().await;
         let client = cluster.client();
