@@ -27,7 +27,7 @@ groups:
           summary: "No holdfast node reports a leader"
           description: "All nodes are down, still starting or without a quorum, or Prometheus cannot scrape them. Run `holdfast status`, and check the targets of the job."
 
-      # Fires in the last 7 days, or in the last fifth of a shorter lifetime. Older nodes export no renewal time.
+      # Fires in the last 7 days, or in the last fifth of a shorter lifetime.
       - alert: HoldfastCertificateEnds
         expr: |
           holdfast_certificate_end_time_seconds - time() < 7 * 86400
@@ -241,7 +241,7 @@ groups:
           description: "Compare the durable write latency, replication lag and CPU usage of the nodes. A write is as slow as the slowest node of the quorum that commits it."
 
       - alert: HoldfastDamageFound
-        expr: increase(holdfast_scrub_damaged_total[1h]) > 0 or holdfast_log_damaged_entries > 0
+        expr: increase(holdfast_scrub_damaged_total[1h]) > 0 or holdfast_wal_damaged_entries > 0
         labels:
           severity: critical
         annotations:

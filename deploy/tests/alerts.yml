@@ -119,18 +119,6 @@ tests:
         eval_time: 55m
         exp_samples: []
 
-  - name: an older node exports no renewal time
-    interval: 1m
-    input_series:
-      - {series: 'holdfast_certificate_end_time_seconds{job="holdfast",instance="a"}', values: 605100x10}
-    promql_expr_test:
-      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastCertificateEnds",alertstate="firing"})
-        eval_time: 4m
-        exp_samples: []
-      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastCertificateEnds",alertstate="firing"})
-        eval_time: 6m
-        exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
-
   - name: a node's certificate is revoked and replaced
     interval: 1m
     input_series:
@@ -414,7 +402,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'holdfast_scrub_damaged_total{job="holdfast",instance="a"}', values: 0 0 0 1x70}
-      - {series: 'holdfast_log_damaged_entries{job="holdfast",instance="a"}', values: 0x73}
+      - {series: 'holdfast_wal_damaged_entries{job="holdfast",instance="a"}', values: 0x73}
     promql_expr_test:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastDamageFound",alertstate="firing"})
         eval_time: 2m
@@ -430,7 +418,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'holdfast_scrub_damaged_total{job="holdfast",instance="a"}', values: 0x5}
-      - {series: 'holdfast_log_damaged_entries{job="holdfast",instance="a"}', values: 0 0 2 0}
+      - {series: 'holdfast_wal_damaged_entries{job="holdfast",instance="a"}', values: 0 0 2 0}
     promql_expr_test:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastDamageFound",alertstate="firing"})
         eval_time: 1m

@@ -1,6 +1,7 @@
 //! Checks that `docs/reference/metrics.md` matches the metric list. `HOLDFAST_REWRITE_GOLDEN=1`
 //! regenerates the table in that document.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
@@ -73,13 +74,24 @@ fn documented_metrics_match_the_code() {
 /// name later would break dashboards.
 #[test]
 fn metric_names_follow_prometheus_conventions() {
-    for (at, metric) in native_metrics().enumerate() {
+    for metric in native_metrics() {
         let name = metric.name;
         assert!(name.starts_with("holdfast_"), "{name}");
         assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
         assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
         assert!(metric.kind != Kind::Histogram || unit(metric) == "seconds", "{name}");
-        assert!(native_metrics().take(at).all(|other| other.name != name), "{name} is there twice");
+    }
+}
+
+/// Regression test: the counter `holdfast_log_bytes_total` and the gauge `holdfast_log_bytes` were
+/// one family in the `OpenMetrics` format, so collectors merged or dropped them.
+#[test]
+fn no_two_metrics_share_a_family_name() {
+    let suffixes = ["_total", "_created", "_count", "_sum", "_bucket", "_info"];
+    let mut families = BTreeMap::new();
+    for Metric { name, .. } in native_metrics().chain(ETCD_METRICS) {
+        let family = suffixes.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+        assert_eq!(families.insert(family, name), None, "{name} is in the same family");
     }
 }
 

@@ -241,24 +241,24 @@ pub(crate) const METRICS: &[Metric] = &[
         read: |snapshot| from_report(snapshot, |report| report.engine.writes),
     },
     Metric {
-        name: "holdfast_log_frames_total",
+        name: "holdfast_wal_frames_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Frames written to the log. Each frame is one durable write",
+        help: "Frames written to the Raft log. Each frame is one durable write",
         read: |snapshot| from_report(snapshot, |report| report.engine.frames),
     },
     Metric {
-        name: "holdfast_log_bytes_total",
+        name: "holdfast_wal_bytes_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Bytes written to the log, including headers and padding",
+        help: "Bytes written to the Raft log, including headers and padding",
         read: |snapshot| from_report(snapshot, |report| report.engine.frame_bytes),
     },
     Metric {
-        name: "holdfast_log_entries_total",
+        name: "holdfast_wal_entries_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Raft entries written to the log",
+        help: "Entries written to the Raft log",
         read: |snapshot| from_report(snapshot, |report| report.engine.entries),
     },
     Metric {
@@ -375,10 +375,10 @@ pub(crate) const METRICS: &[Metric] = &[
         read: |snapshot| from_report(snapshot, |report| report.engine.scrub.damaged),
     },
     Metric {
-        name: "holdfast_log_damaged_entries",
+        name: "holdfast_wal_damaged_entries",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Corrupt log entries that have not been repaired from a peer yet",
+        help: "Corrupt entries of the Raft log that have not been repaired from a peer yet",
         read: |snapshot| from_report(snapshot, |report| report.engine.faulty),
     },
     Metric {
