@@ -51,7 +51,7 @@ pub(crate) async fn run(
         while Instant::now() < next_reading {
             let mut resident = resident_bytes();
             if resident > limits.state_bytes_max() {
-                spawn_blocking(release_free_pages).await.ok();
+                spawn_blocking(|| mimalloc::collect(true)).await.ok();
                 resident = resident_bytes();
             }
             if alarm.rises(limits, resident) {
@@ -138,12 +138,6 @@ impl Pools {
             spare_bytes,
         }
     }
-}
-
-fn release_free_pages() {
-    // mimalloc ignores the call on a thread that has never allocated.
-    drop(std::hint::black_box(Box::new(0)));
-    mimalloc::collect(true);
 }
 
 #[cfg(test)]
