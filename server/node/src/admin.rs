@@ -33,10 +33,8 @@ mod page;
 mod readiness;
 mod routes;
 
-use console::HttpClient;
-pub use console::Transport;
+use console::{HttpClient, Transport};
 use history::History;
-pub use http::serve;
 
 /// The response to a plain HTTP request on a TLS port.
 const REQUIRES_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -48,7 +46,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP port on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AdminPort {
+pub(crate) enum AdminPort {
     /// `--admin-listen`: serves every route.
     Admin,
     /// `--metrics-listen`: serves only health probes and metrics, which are public.
@@ -66,7 +64,7 @@ impl AdminPort {
 }
 
 /// State shared by the handlers of the admin and metrics ports.
-pub struct Admin {
+pub(crate) struct Admin {
     phase: Arc<RwLock<Phase>>,
     /// The process's clock. The replica's event loop uses the same clock, so the liveness probe can
     /// measure stalls.
@@ -143,7 +141,7 @@ async fn serve_incoming(
             let certificate = stream.certificate().and_then(ClientCertificate::parse);
             let transport = Transport::of_stream(&stream);
             let client = HttpClient { certificate, address, authorization: None, transport };
-            http::serve_tracked(stream, client, admin, kind, &activity).await
+            http::serve(stream, client, admin, kind, &activity).await
         }
         Ok(Arrival::Bare(stream)) => finish(&mut Stream::Plain(stream), REQUIRES_TLS).await,
         Err(error) => Err(error),

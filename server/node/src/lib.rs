@@ -3,24 +3,24 @@
 //! This crate supplies the sockets, threads and clocks that the `replica` and `service` crates
 //! need. It does not parse the command line.
 
-pub mod admin;
+mod admin;
 mod alarm;
 pub mod config;
 pub mod descriptors;
 pub mod encryption;
-pub mod insecure_check;
+mod insecure_check;
 mod jwt_keys;
 mod lifecycle;
 pub mod log_output;
 mod memory_monitor;
 mod metrics;
 mod notify;
-pub mod outbox;
-pub mod peer;
+mod outbox;
+mod peer;
 pub mod ports;
 mod revocation;
 pub mod shutdown;
 mod system_memory;
 pub mod translate;
 
-pub use lifecycle::{Ids, NodeError, force_new_cluster, preflight, run, run_with};
+pub use lifecycle::{Ids, NodeError, force_new_cluster, preflight, run_with};

@@ -49,14 +49,15 @@ const HUGE_PAGES_MIN: u64 = 2048;
 
 /// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
 /// verification, the replica restarts and reloads the state from disk.
-pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
-    run_with(config, &Ports::load(config)?, stop)
-}
-
-/// Like [`run`], with certificates that are already loaded.
 pub fn run_with(config: &NodeConfig, ports: &Ports, stop: Stop) -> Result<(), NodeError> {
     let listeners = Listeners::bind(config, &look_up)?;
     run_on(config, ports, listeners, stop, &Arc::new(RwLock::new(Phase::Opening)))
+}
+
+/// Like [`run_with`], but loads the certificates itself.
+#[cfg(test)]
+fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
+    run_with(config, &Ports::load(config)?, stop)
 }
 
 /// Runs a node on sockets that are already bound, and publishes its startup progress in `phase`.

@@ -17,7 +17,7 @@ use crate::peer::{Links, PeerQueue};
 
 /// The replica's outbox in a real node. Routes peer messages to peer links, and replies to client
 /// connections.
-pub struct NetworkOutbox {
+pub(crate) struct NetworkOutbox {
     clients: ClientOutbox,
     connections: Arc<Clients>,
     links: Arc<Links>,
@@ -31,7 +31,7 @@ pub struct NetworkOutbox {
 
 impl NetworkOutbox {
     /// Creates an outbox that delivers to `clients` and `links`.
-    pub fn new(clients: Arc<Clients>, links: Arc<Links>) -> NetworkOutbox {
+    pub(crate) fn new(clients: Arc<Clients>, links: Arc<Links>) -> NetworkOutbox {
         let (connections, clients) = (Arc::clone(&clients), ClientOutbox::new(clients));
         let (peers, touched_peers, limits) = Default::default();
         NetworkOutbox { clients, connections, links, peers, touched_peers, limits }
@@ -39,14 +39,14 @@ impl NetworkOutbox {
 
     /// See [`ClientOutbox::waking_on`].
     #[must_use]
-    pub fn waking_on(self, runtime: Handle) -> NetworkOutbox {
+    pub(crate) fn waking_on(self, runtime: Handle) -> NetworkOutbox {
         NetworkOutbox { clients: self.clients.waking_on(runtime), ..self }
     }
 
     /// Adds the settings against which an import checks its data to the node's figures. A limit
     /// that does not apply is omitted.
     #[must_use]
-    pub fn with_limits(self, config: &NodeConfig) -> NetworkOutbox {
+    pub(crate) fn with_limits(self, config: &NodeConfig) -> NetworkOutbox {
         let etcd = config.etcd.listen.as_ref().map(|_| &config.etcd.options);
         let zookeeper = config.zookeeper.listen.as_ref().map(|_| &config.zookeeper.options);
         let limits = [

@@ -38,9 +38,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::outages::Outages;
-pub use self::queue::{PeerQueue, PeerQueues, Replaced};
+pub(crate) use self::queue::{PeerQueue, PeerQueues};
 use self::resolver::Resolver;
-pub use self::traffic::PeerTraffic;
+pub(crate) use self::traffic::PeerTraffic;
 pub(crate) use self::traffic::Traffic;
 use self::transport::Epoch;
 use crate::alarm::Alarm;
@@ -54,7 +54,7 @@ const ACCEPTED_MAX: usize = 64;
 
 /// Events for the startup code while it waits for this node to become a member.
 #[derive(Debug)]
-pub enum PeerEvent {
+pub(crate) enum PeerEvent {
     /// This node has become a member. The receiver must make the membership record durable, then
     /// call [`Links::become_member`].
     Found(LocalMembership),
@@ -74,18 +74,16 @@ struct OpenedLink {
 }
 
 /// The peer links of one node.
-pub struct Links {
+pub(crate) struct Links {
     /// Validates the handshakes of peers and tracks the membership. Shared with the startup code,
     /// which makes the membership durable.
-    pub founder: Arc<Mutex<MembershipGate>>,
-    /// The address that this node advertises to clients.
-    pub advertise: String,
+    pub(crate) founder: Arc<Mutex<MembershipGate>>,
     /// The replica's inbox, which receives the messages from peers.
-    pub inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<Inbox>,
     /// The replica's outgoing messages.
-    pub queues: PeerQueues,
+    pub(crate) queues: PeerQueues,
     /// Delivers events to the startup code.
-    pub events: mpsc::UnboundedSender<PeerEvent>,
+    pub(crate) events: mpsc::UnboundedSender<PeerEvent>,
     port: Port,
     dialler: Dialler,
     traffic: PeerTraffic,
@@ -110,7 +108,7 @@ struct Exchange<'a> {
 
 impl Links {
     /// Creates the links of a node. Nothing is dialled or accepted until [`Links::serve`].
-    pub fn new(
+    pub(crate) fn new(
         gate: Arc<Mutex<MembershipGate>>,
         advertise: String,
         ports: &Ports,
@@ -119,10 +117,9 @@ impl Links {
         traffic: PeerTraffic,
     ) -> Arc<Links> {
         let epoch = Epoch::start();
-        let manager = LinkManager::new(LinkOptions::default(), advertise.clone(), epoch.now());
+        let manager = LinkManager::new(LinkOptions::default(), advertise, epoch.now());
         Arc::new(Links {
             founder: gate,
-            advertise,
             inbox,
             queues: PeerQueues::default(),
             events,
@@ -138,7 +135,7 @@ impl Links {
     }
 
     /// Records that this node's membership is durable.
-    pub fn become_member(&self, record: &LocalMembership) {
+    pub(crate) fn become_member(&self, record: &LocalMembership) {
         self.founder.lock().become_member(record);
         self.changed.notify_one();
     }
@@ -146,18 +143,18 @@ impl Links {
     /// Updates the known membership through [`MembershipGate::members`], then wakes the task that
     /// dials peers. `committed` is the newest committed membership, as of `index`. `latest` may be
     /// uncommitted.
-    pub fn members(&self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
+    pub(crate) fn members(&self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
         self.founder.lock().members(index, committed, latest);
         self.changed.notify_one();
     }
 
     /// Records the current leader, as far as this node knows.
-    pub fn set_leader(&self, leader: Option<NodeId>) {
+    pub(crate) fn set_leader(&self, leader: Option<NodeId>) {
         self.manager.lock().set_leader(leader, self.epoch.now());
     }
 
     /// Accepts connections and starts dial tasks until the runtime stops.
-    pub async fn serve(self: Arc<Links>, sockets: Vec<TcpListener>) {
+    pub(crate) async fn serve(self: Arc<Links>, sockets: Vec<TcpListener>) {
         let sockets = sockets.into_iter().map(|socket| (socket, self.port.clone()));
         let mut listener = Listener::new("peer", sockets.collect());
         let permits = Arc::new(Semaphore::new(ACCEPTED_MAX));
@@ -326,8 +323,6 @@ impl Links {
         }
         let queue = self.queues.to(peer);
         let traffic = self.traffic.with(peer);
-        // The peer may have been rolled back to a release that announces no version.
-        *traffic.release.lock() = None;
         let exchange = Exchange { connection, queue: &queue, link, keep_alive, traffic: &traffic };
         let Err(reason) = match stream {
             Stream::Plain(mut stream) => {

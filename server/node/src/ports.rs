@@ -15,18 +15,18 @@ use crate::config::{ApiTls, NodeConfig, PortKind, TlsConfig, is_wildcard};
 #[derive(Clone, Debug, Default)]
 pub struct Ports {
     /// The client port.
-    pub clients: Port,
+    pub(crate) clients: Port,
     /// The peer port.
-    pub peers: Port,
+    pub(crate) peers: Port,
     /// The admin port. With TLS it requires a client certificate, because most of its routes have
     /// no login.
-    pub admin: Port,
+    pub(crate) admin: Port,
     /// The etcd port.
-    pub etcd: Port,
+    pub(crate) etcd: Port,
     /// The ZooKeeper port.
-    pub zookeeper: Port,
+    pub(crate) zookeeper: Port,
     /// Outgoing connections to peers.
-    pub dialler: Dialler,
+    pub(crate) dialler: Dialler,
     /// The certificates, keys and CAs used with clients and with peers. Empty without TLS.
     pub credentials: Vec<Credentials>,
     /// The revocation lists of all ports. `None` without lists and remembered revocations.
@@ -35,7 +35,7 @@ pub struct Ports {
 
 /// How this node connects to its peers.
 #[derive(Clone, Debug, Default)]
-pub struct Dialler {
+pub(crate) struct Dialler {
     tls: Option<Connector>,
     /// Whether to fall back to plain TCP for a peer without TLS.
     takes_both: bool,
@@ -44,13 +44,8 @@ pub struct Dialler {
 impl Ports {
     /// Loads and verifies the certificates of a node. If TLS is not configured, every port is plain
     /// TCP.
-    pub fn load(config: &NodeConfig) -> Result<Ports, FileError> {
-        let apis = [&config.etcd.tls, &config.zookeeper.tls];
-        let revocations = load_revocations(RevocationFiles {
-            remembered: Some(revoked_file(config)),
-            resets: config.resets_revocations,
-            ..revocation_files(config.tls.as_ref(), apis.into_iter().flatten())
-        })?;
+    pub(crate) fn load(config: &NodeConfig) -> Result<Ports, FileError> {
+        let revocations = load_revocations(config)?;
         // The clients of both APIs need TLS 1.2, which only a port for HTTP accepts.
         let load = |tls: &Option<ApiTls>, is_optional| match tls {
             Some(ApiTls { identity, callers, allows_invalid, .. }) => Port::load_with_revocations(
@@ -108,7 +103,7 @@ impl Ports {
     }
 
     /// Loads the certificates for clients and for peers, and verifies each for its role.
-    pub(crate) fn with_roles(
+    fn with_roles(
         tls: &TlsConfig,
         server: Role,
         peer: Role,
@@ -139,7 +134,11 @@ impl Ports {
 impl Dialler {
     /// Performs the TLS handshake, if TLS is configured. `Ok(None)` means that the peer has no TLS
     /// yet, and the caller may retry on a new plain connection.
-    pub async fn handshake(&self, address: &str, stream: TcpStream) -> io::Result<Option<Stream>> {
+    pub(crate) async fn handshake(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> io::Result<Option<Stream>> {
         let Some(tls) = &self.tls else { return Ok(Some(Stream::Plain(stream))) };
         match tls.connect(host_of(address), stream).await {
             Ok(stream) => Ok(Some(stream)),
@@ -155,8 +154,11 @@ impl Dialler {
 /// port cannot use another port that trusts the same CA.
 ///
 /// Remembered revocations apply even if no list is configured any longer.
-pub(crate) fn load_revocations(files: RevocationFiles) -> Result<Option<Revocations>, FileError> {
-    let remembers = files.remembered.as_ref().is_some_and(|path| path.symlink_metadata().is_ok());
+fn load_revocations(config: &NodeConfig) -> Result<Option<Revocations>, FileError> {
+    let remembered = revoked_file(config);
+    let remembers = remembered.symlink_metadata().is_ok();
+    let (remembered, resets) = (Some(remembered), config.resets_revocations);
+    let files = RevocationFiles { remembered, resets, ..revocation_files(config) };
     let is_needed = !files.lists.is_empty() || remembers && !files.cas.is_empty();
     is_needed.then(|| Revocations::load(files)).transpose()
 }
@@ -168,21 +170,17 @@ pub(crate) fn revoked_file(config: &NodeConfig) -> PathBuf {
 
 /// Whether any port has `path` as a revocation list.
 pub(crate) fn is_revocation_list(config: &NodeConfig, path: &Path) -> bool {
-    let apis = config.etcd.tls.iter().chain(&config.zookeeper.tls);
-    revocation_files(config.tls.as_ref(), apis).lists.iter().any(|list| list == path)
+    revocation_files(config).lists.iter().any(|list| list == path)
 }
 
-pub(crate) fn revocation_files<'a>(
-    native: Option<&TlsConfig>,
-    apis: impl IntoIterator<Item = &'a ApiTls>,
-) -> RevocationFiles {
+fn revocation_files(config: &NodeConfig) -> RevocationFiles {
     let mut files = RevocationFiles::default();
-    if let Some(tls) = native {
+    if let Some(tls) = &config.tls {
         files.lists.extend(tls.crl.iter().chain(&tls.peer_crl).cloned());
         files.cas.extend([tls.ca.clone(), tls.peer_ca.clone()]);
         files.chains.extend(tls.presented_files());
     }
-    for tls in apis {
+    for tls in config.etcd.tls.iter().chain(&config.zookeeper.tls) {
         files.lists.extend(tls.crl.clone());
         files.cas.extend(tls.callers.ca().cloned());
         files.chains.push(tls.identity.cert.clone());
@@ -195,7 +193,7 @@ fn is_closed_by_peer(error: &io::Error) -> bool {
 }
 
 /// The host of `host:port` or `host`, without the brackets of an IPv6 address.
-pub fn host_of(address: &str) -> &str {
+pub(crate) fn host_of(address: &str) -> &str {
     let host = match address.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => address,

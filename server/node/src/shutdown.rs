@@ -36,14 +36,8 @@ impl Stop {
         (StopHandle { requested: sender }, Stop { requested: Some(receiver), signals: false })
     }
 
-    /// Stops through the returned handle, or on SIGTERM or SIGINT.
-    pub fn on_signals_or_handle() -> (StopHandle, Stop) {
-        let (handle, stop) = Stop::manual();
-        (handle, Stop { signals: true, ..stop })
-    }
-
     /// Waits for a shutdown request. Requires a tokio runtime with I/O enabled.
-    pub async fn requested(mut self) -> std::io::Result<()> {
+    pub(crate) async fn requested(mut self) -> std::io::Result<()> {
         let requested = async {
             match &mut self.requested {
                 // Dropping the handle also ends the wait.

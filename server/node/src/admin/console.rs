@@ -54,7 +54,7 @@ pub(super) struct HttpClient {
 
 /// How an HTTP client is connected to the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Transport {
+pub(crate) enum Transport {
     /// From a loopback address, without TLS.
     #[default]
     Local,

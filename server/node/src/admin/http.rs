@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hyper::body::Incoming;
@@ -15,7 +14,6 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use protocol::frame;
-use service::ClientCertificate;
 use service::listener::wrong_port;
 use support::http_connections::{Activity, DEADLINE, HEAD_BYTES_MAX};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy, sink};
@@ -23,7 +21,7 @@ use tokio::time::timeout;
 
 use super::console::HttpClient;
 use super::page::Page;
-use super::{Admin, AdminPort, Transport, host};
+use super::{Admin, AdminPort, host};
 
 /// Content Security Policy: a page may load resources only from this port, and may not be framed.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -31,19 +29,8 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 
 /// Serves one HTTP request and closes the connection. Keep-alive is disabled, so that a monitoring
 /// system does not hold a connection between polls. The caller only logs a returned error.
-pub async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    client: (Transport, Option<ClientCertificate>, Option<SocketAddr>),
-    admin: Arc<Admin>,
-    kind: AdminPort,
-) -> io::Result<()> {
-    let (transport, certificate, address) = client;
-    let client = HttpClient { certificate, address, authorization: None, transport };
-    serve_tracked(stream, client, admin, kind, &Activity::default()).await
-}
-
-/// Like [`serve`], and records in `activity` when the node handles the request.
-pub(super) async fn serve_tracked(
+/// `activity` records when the node handles the request.
+pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     client: HttpClient,
     admin: Arc<Admin>,
@@ -147,6 +134,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::admin::console::Transport;
     use crate::config::NodeConfig;
     use crate::metrics::Node;
     use crate::peer::PeerTraffic;
@@ -184,7 +172,9 @@ mod tests {
     ) -> (io::Result<()>, String) {
         let (mut client, stream) = duplex(1 << 20);
         client.write_all(request.as_bytes()).await.unwrap();
-        let served = serve(stream, (Transport::Local, None, None), admin, kind).await;
+        let transport = Transport::Local;
+        let from = HttpClient { certificate: None, address: None, authorization: None, transport };
+        let served = serve(stream, from, admin, kind, &Activity::default()).await;
         let mut response = String::new();
         client.read_to_string(&mut response).await.unwrap();
         (served, response)

@@ -36,7 +36,7 @@ impl Admin {
         Page::json(StatusCode::OK, &view)
     }
 
-    /// The version that a member last announced to this node. Releases before 0.1.4 announce none.
+    /// The version that a member last announced to this node.
     fn version_of(&self, member: NodeId) -> Option<String> {
         if member.0 == self.id {
             return Some(env!("CARGO_PKG_VERSION").to_owned());

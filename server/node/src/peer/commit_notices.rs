@@ -15,7 +15,7 @@ const DELAY_US_MAX: u64 = 5_000;
 /// The policy for one link.
 #[derive(Debug, Default)]
 pub(super) struct CommitNotices {
-    /// Whether the peer has announced that it has no clients. Older releases never do.
+    /// Whether the peer has announced that it has no clients.
     is_unobserved: bool,
     /// The last entry of the newest append with entries.
     sent: LogIndex,
@@ -124,9 +124,9 @@ pub(super) mod tests {
 
     #[test]
     fn notices_never_wait_for_a_peer_that_may_have_clients() {
-        let mut to_older_release = CommitNotices::default();
+        let mut without_announcement = CommitNotices::default();
         for index in 1..4 {
-            assert_eq!(commit(&mut to_older_release, (index, Kind::Normal), index), None);
+            assert_eq!(commit(&mut without_announcement, (index, Kind::Normal), index), None);
         }
         let mut notices = in_burst();
         assert!(commit(&mut notices, (2, Kind::Normal), 1).is_some());

@@ -30,18 +30,18 @@ struct Lanes {
 
 /// The outgoing messages for one peer. Heartbeats and election messages overtake entries.
 #[derive(Debug, Default)]
-pub struct PeerQueue {
+pub(crate) struct PeerQueue {
     lanes: Mutex<Lanes>,
 }
 
 impl PeerQueue {
     /// Makes `link` the current link, and drops the messages of any older link.
-    pub fn open(&self, link: Link) {
+    pub(crate) fn open(&self, link: Link) {
         self.lanes.lock().replace_link(Some(link));
     }
 
     /// Drops the queued messages if `link` is the current link, and returns whether it was.
-    pub fn close(&self, link: Link) -> bool {
+    pub(crate) fn close(&self, link: Link) -> bool {
         let mut lanes = self.lanes.lock();
         let current = lanes.link == Some(link);
         if current {
@@ -51,22 +51,17 @@ impl PeerQueue {
     }
 
     /// Whether the peer has a current link.
-    pub fn is_open(&self) -> bool {
+    #[cfg(test)]
+    pub(super) fn is_open(&self) -> bool {
         self.lanes.lock().link.is_some()
     }
 
-    /// Waits until the queue may hold a message. Wake-ups can be spurious. Only one task may wait
-    /// at a time.
-    pub async fn ready(&self) {
-        let link = self.lanes.lock().link;
-        self.ready_on(link).await;
-    }
-
-    /// Like [`PeerQueue::ready`], but ends at once if `link` is not the current link.
-    pub(super) fn ready_on(&self, link: Option<Link>) -> impl Future<Output = ()> {
+    /// Waits until the queue may hold a message, or `link` is not the current link. Wake-ups can be
+    /// spurious. Only one task may wait at a time.
+    pub(super) fn ready_on(&self, link: Link) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let mut lanes = self.lanes.lock();
-            if lanes.link != link || std::mem::take(&mut lanes.is_woken) {
+            if lanes.link != Some(link) || std::mem::take(&mut lanes.is_woken) {
                 return Poll::Ready(());
             }
             lanes.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
@@ -74,12 +69,8 @@ impl PeerQueue {
         })
     }
 
-    /// Takes the next message, urgent ones first. Fails if `link` is no longer the current link.
-    pub fn pop(&self, link: Link) -> Result<Option<PeerMessage>, Replaced> {
-        self.lanes.lock().pop(link)
-    }
-
-    /// Like [`PeerQueue::pop`], but takes probes first, and appends the frame to `parts`.
+    /// Appends the next frame to `parts`: probes first, then urgent messages. Fails if `link` is no
+    /// longer the current link.
     pub(super) fn pop_frame(
         &self,
         link: Link,
@@ -198,18 +189,18 @@ fn is_heartbeat(message: &PeerMessage) -> bool {
 
 /// The queues of all peers. A queue is created on first use and never removed.
 #[derive(Debug, Default)]
-pub struct PeerQueues(Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>);
+pub(crate) struct PeerQueues(Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>);
 
 impl PeerQueues {
     /// The queue for `peer`.
-    pub fn to(&self, peer: NodeId) -> Arc<PeerQueue> {
+    pub(crate) fn to(&self, peer: NodeId) -> Arc<PeerQueue> {
         Arc::clone(self.0.lock().entry(peer).or_default())
     }
 }
 
 /// An error: the link was closed, or a newer link to the same peer has replaced it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Replaced;
+pub(crate) struct Replaced;
 
 #[cfg(test)]
 mod tests {
@@ -234,8 +225,8 @@ mod tests {
         queue.push(link, Lane::Urgent, vote.clone());
         queue.push(link, Lane::Urgent, heartbeat(10));
         for expected in [heartbeat(9), vote, heartbeat(10)] {
-            assert_eq!(queue.pop(link), Ok(Some(expected)));
+            assert_eq!(queue.lanes.lock().pop(link), Ok(Some(expected)));
         }
-        assert_eq!(queue.pop(link), Ok(None));
+        assert_eq!(queue.lanes.lock().pop(link), Ok(None));
     }
 }

@@ -11,7 +11,7 @@ use service::counters::AtomicLatencies;
 
 /// The counters of all peers. Clones share the counters, which outlive restarts of the replica.
 #[derive(Clone, Debug, Default)]
-pub struct PeerTraffic(Arc<Mutex<BTreeMap<NodeId, Arc<Traffic>>>>);
+pub(crate) struct PeerTraffic(Arc<Mutex<BTreeMap<NodeId, Arc<Traffic>>>>);
 
 /// The observations of one peer.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ pub(crate) struct Traffic {
     /// and would fire on a few outliers among the raw samples.
     pub(crate) smoothed_round_trips: AtomicLatencies,
     smoothed_us: AtomicU64,
-    /// The version that the peer announced on its newest link. Releases before 0.1.4 announce none.
+    /// The version that the peer has announced last.
     pub(crate) release: Mutex<Option<Release>>,
 }
 

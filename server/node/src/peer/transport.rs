@@ -156,7 +156,7 @@ pub(super) async fn send(
         if parts.is_empty()
             && let Some(due) = queue.wait_until(link, || epoch.now())
         {
-            until(due, (&mut alarm, epoch), queue.ready_on(Some(link))).await;
+            until(due, (&mut alarm, epoch), queue.ready_on(link)).await;
             continue;
         }
         let mut bytes = 0;
@@ -171,10 +171,7 @@ pub(super) async fn send(
             bytes += parts[first..].iter().map(Bytes::len).sum::<usize>();
         }
         if parts.is_empty() {
-            if until(keep_alive.due(), (&mut alarm, epoch), queue.ready_on(Some(link)))
-                .await
-                .is_some()
-            {
+            if until(keep_alive.due(), (&mut alarm, epoch), queue.ready_on(link)).await.is_some() {
                 continue;
             }
             let Some(frame) = keep_alive.poll(epoch.now()) else { continue };

@@ -216,8 +216,7 @@ function show_members({ source, members }) {
     const is_healthy = !is_unavailable && member.connected && (is_active || member.state === 'replicate')
     const lag = member.lag === null ? 'unknown' : counted(member.lag, 'entry', 'entries')
     const node = member.node === status.node ? `${member.node} (this node)` : String(member.node)
-    // An older release announces its feature level, but not its version.
-    const version = member.version ?? (member.feature_level_max === null ? 'unknown' : 'before 0.1.4')
+    const version = member.version ?? 'unknown'
     const holds_back = member.feature_level_max !== null && member.feature_level_max < status.feature_level_max
     const release = holds_back ? `${version} (feature level ${member.feature_level_max})` : version
     const role = member.priority ? `${member.role} (priority ${member.priority})` : member.role
@@ -227,7 +226,7 @@ function show_members({ source, members }) {
   $('#hint').textContent =
     source === 'leader' ? ''
       : status.leader_address
-        ? `The leader (node ${status.leader}, ${status.leader_address}) did not report replication lag: it is unreachable or runs an older release.`
+        ? `The leader (node ${status.leader}, ${status.leader_address}) is unreachable, so replication lag is unknown.`
         : 'This node has no leader, so replication lag is unknown. The table shows its own connections.'
 }
 
