@@ -2,7 +2,7 @@
 #
 #     HOLDFAST_REWRITE_GOLDEN=1 scripts/check-deploy chart
 #
-# They keep the secret, the access and the memory settings of earlier manifests, so that the new one can be applied over those.
+# They keep the secret, the access and the memory settings of 0.1.6's manifest, so that the new one can be applied over it.
 tls:
   mode: secret
 auth:

@@ -97,6 +97,21 @@ VALUE_SETS: dict[str, Object] = {
         "backup": {"enabled": True, "url": "file:///backups", "existingClaim": "backups", "replicas": 1, "keep": "4w"},
     },
 }
+# The immutable fields of 0.1.6's StatefulSet. The API server refuses an upgrade that changes one.
+RELEASED_FIELDS: Object = {
+    "serviceName": "holdfast-nodes",
+    "selector": {"matchLabels": {"app.kubernetes.io/name": "holdfast"}},
+    "podManagementPolicy": "Parallel",
+    "volumeClaimTemplates": [
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data", "labels": {"app.kubernetes.io/name": "holdfast"}},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "20Gi"}}},
+        }
+    ],
+    "ordinals": {"start": 1},
+}
 PLAINTEXT_BACKUP: Object = {"persistence": {"keySecret": "data-key"}, "backup": {"enabled": True, "url": "s3://backups/holdfast"}}
 # Values, and a part of the error that they must cause.
 REJECTED: list[tuple[Object, str]] = [
@@ -151,10 +166,7 @@ def render(values: Object, release: str = "holdfast") -> dict[str, Object]:
 
 def immutable_fields(objects: dict[str, Object]) -> Object:
     spec = objects["StatefulSet/holdfast"]["spec"]
-    # The API server adds these fields if they are missing.
-    defaults = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
-    spec = {**spec, "volumeClaimTemplates": [defaults | claim for claim in spec["volumeClaimTemplates"]]}
-    return {name: spec[name] for name in ("serviceName", "selector", "podManagementPolicy", "volumeClaimTemplates", "ordinals")}
+    return {name: spec[name] for name in RELEASED_FIELDS}
 
 
 def pod_specs(objects: dict[str, Object]) -> Iterator[Object]:
@@ -169,11 +181,10 @@ def node_variables(objects: dict[str, Object]) -> dict[str, str]:
 
 
 def value_sets() -> None:
-    released = immutable_fields(parse((ROOT / "deploy/tests/holdfast-0.1.2.yaml").read_text()))
     for name, values in VALUE_SETS.items():
         run("helm", "lint", "--strict", CHART, "--values=-", stdin=json.dumps(values))
         objects = render(values)
-        require(immutable_fields(objects) == released, f"{name}: an immutable field of the StatefulSet differs from that of 0.1.2")
+        require(immutable_fields(objects) == RELEASED_FIELDS, f"{name}: an immutable field of the StatefulSet differs from that of 0.1.6")
         for spec in pod_specs(objects):
             user = "{runAsUser}:{fsGroup}".format_map(spec["securityContext"])
             require(user == image.settings()["User"], f"{name}: a pod runs as {user}, unlike the image")

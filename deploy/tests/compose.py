@@ -89,7 +89,7 @@ def check(program: Path, archive: Path) -> None:
     check_variant("plain", text, RELEASE_IMAGE, hosts)
     check_variant("dockerfile", text, DOCKERFILE_IMAGE, hosts)
 
-    run(program, "cert", "authority")
+    run(program, "cert", "ca")
     for name in NUMBERS:
         run(program, "cert", "node", name)
     with_tls = re.sub(r"# (HOLDFAST_\w+: |- \./tls)", r"\1", re.sub(r".*HOLDFAST_INSECURE.*\n", "", text))

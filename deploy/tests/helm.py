@@ -7,7 +7,7 @@ from cluster import Cluster
 from control_plane import SHORT_DNS_TTL_S, USUAL_DNS_TTL_S
 from deployment import main, version
 from images import REGISTRY, of_dockerfile
-from scenarios import PREVIOUS_RELEASE, backup, changes, disasters, faults, release
+from scenarios import backup, changes, disasters, faults, release
 from scenarios.load import Load
 from system import old_release
 
@@ -34,8 +34,8 @@ def check(program: Path, archive: Path, previous: Path | None = None) -> None:
     """With the program of the `previous` release, that release is installed instead of the current one."""
     chart, archives = release.CHART, {f"{REGISTRY}/holdfast:{tag}": archive for tag in (version(program), "next")}
     if previous:
-        old_release.export(PREVIOUS_RELEASE, Path(PREVIOUS_RELEASE))
-        chart = f"{PREVIOUS_RELEASE}/{chart}"
+        old_release.export(old_release.COMMIT, Path(old_release.COMMIT))
+        chart = f"{old_release.COMMIT}/{chart}"
         archives[f"{REGISTRY}/holdfast:{version(previous)}"] = of_dockerfile(previous)
     names = os.environ["DEPLOY_SCENARIOS"].split()
     cluster = Cluster(program, archives, "root", dns_ttl_s=SHORT_DNS_TTL_S if MANY_RESTARTS & set(names) else USUAL_DNS_TTL_S)

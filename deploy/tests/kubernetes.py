@@ -1,4 +1,4 @@
-"""Applies the plain manifest over that of release 0.1.2, and takes its pods through users, a lost volume, lag and full disks."""
+"""Applies the plain manifest over that of release 0.1.6, and takes its pods through users, a lost volume, lag and full disks."""
 
 import itertools
 from pathlib import Path
@@ -9,8 +9,11 @@ from deployment import documented, main, version
 from harness.checks import passed, require, wait_until
 from harness.image import REPOSITORY
 from harness.kubernetes import CORE
-from harness.processes import run
+from harness.processes import ROOT, run
+from system import old_release
 
+MANIFEST = Path("deploy/kubernetes/holdfast.yaml")
+RELEASED = Path("released.yaml")
 NUMBERS = (1, 2, 3)
 KEYS = (f"key-{number}" for number in itertools.count())
 VALUE = "v" * (1 << 20)
@@ -30,15 +33,15 @@ def require_all_stay_ready(cluster: Cluster, when: str) -> None:
 
 def install_over_release(cluster: Cluster) -> None:
     cluster.follow(documented("kubectl create secret generic holdfast-tls"))
-    run("kubectl", "apply", "-f", "deploy/tests/holdfast-0.1.2.yaml")
+    run("kubectl", "apply", "-f", RELEASED)
     cluster.wait_for_endpoints(*NUMBERS)
-    cluster.follow("kubectl exec holdfast-1 -- holdfast put release 0.1.2")
+    cluster.follow("kubectl exec holdfast-1 -- holdfast put release 0.1.6")
     with cluster.stopping_cleanly(*NUMBERS):
         cluster.follow(documented("kubectl apply -f deploy/kubernetes/holdfast.yaml"))
         cluster.wait_for_rollout()
-    require(cluster.follow("kubectl exec holdfast-1 -- holdfast get release") == "0.1.2\n", "the new manifest lost the data")
+    require(cluster.follow("kubectl exec holdfast-1 -- holdfast get release") == "0.1.6\n", "the new manifest lost the data")
     wait_until("the disruption budget allows one drain", lambda: cluster.disruptions_allowed() == 1)
-    passed("the manifest applies over that of 0.1.2 under the restricted Pod Security Standard, and the pods keep their data")
+    passed("the manifest applies over that of 0.1.6 under the restricted Pod Security Standard, and the pods keep their data")
 
 
 def first_administrator(cluster: Cluster) -> None:
@@ -120,10 +123,11 @@ def full_disks(cluster: Cluster) -> None:
 
 
 def check(program: Path, archive: Path) -> None:
-    # Only the manifest is that of 0.1.2; both tags name the current image.
-    archives = {f"{REPOSITORY}:{tag}": archive for tag in ("0.1.2", version(program))}
+    # Only the manifest is that of 0.1.6; both tags name the current image.
+    archives = {f"{REPOSITORY}:{tag}": archive for tag in ("0.1.6", version(program))}
     cluster = Cluster(program, archives, "admin", dns_ttl_s=SHORT_DNS_TTL_S, can_fill=True)
-    for manifest in map(Path, ("deploy/tests/holdfast-0.1.2.yaml", "deploy/kubernetes/holdfast.yaml")):
+    RELEASED.write_text(run("git", "show", f"{old_release.COMMIT}:{MANIFEST}", cwd=ROOT))
+    for manifest in (RELEASED, MANIFEST):
         manifest.write_text(manifest.read_text().replace(" env:\n", f" env:{SMALL_FILES}"))
     with cluster.observed():
         for step in (install_over_release, first_administrator, Cluster.require_backend, metrics, lost_volume, lagging_pod, full_disks):

@@ -19,8 +19,6 @@ from harness.checks import Failure, require, retry_until, wait_until
 from harness.processes import ROOT, WORK, Process, attempt, describe, run
 from workspace import child_cgroups
 
-# The release from whose package the check `systemd` upgrades.
-OLD_RELEASE = "2b420b19"
 # The operator's working directory.
 HOME = "/operator"
 # A directory on the host's disk. All other files of a machine are in memory.

@@ -1,6 +1,6 @@
 """Runs the units of the Debian package under a real systemd, with the commands of the manual and the recipes in the units' comments.
 
-The arguments are this release's program, and that of `OLD_RELEASE`.
+The arguments are this release's program, and that of `old_release.COMMIT`.
 """
 
 import json
@@ -15,7 +15,7 @@ from typing import Any
 from deployment import documented, main
 from harness.checks import passed, require, retry_until, wait_until
 from harness.processes import ROOT, describe
-from machine import DISK, OLD_RELEASE, READY, Machine, Site, build_package
+from machine import DISK, READY, Machine, Site, build_package
 from system import old_release
 
 NODE, AGENT = "holdfast", "holdfast-backup"
@@ -217,8 +217,7 @@ def wait_for_leader(machines: Sequence[Machine]) -> Machine:
     commit = retry_until("a node answers", lambda: max(node.get("commit") or 0 for node in statuses(machines[0])))
 
     def leader() -> Machine | None:
-        # The earlier release does not report its availability.
-        nodes = [it for it in statuses(machines[0]) if it["reachable"] and it.get("availability", "serving") == "serving"]
+        nodes = [it for it in statuses(machines[0]) if it["reachable"] and it["availability"] == "serving"]
         nodes = [node for node in nodes if node["applied"] >= commit]
         leaders = {node["node"] for node in nodes if node["role"] == "leader"}
         return next((it for it in machines if leaders == {it.number} and len(nodes) == len(machines)), None)
@@ -334,7 +333,7 @@ def check_upgrade(machines: Sequence[Machine], package: Path) -> None:
     require_value(first, "city", "Lima")
     wait_for_agent(first)
     require_archived(first, "upgraded")
-    passed(f"a rolling upgrade from the package of {OLD_RELEASE} keeps the settings, every write and the archive")
+    passed(f"a rolling upgrade from the package of {old_release.COMMIT} keeps the settings, every write and the archive")
 
 
 def check(program: Path, old_program: Path) -> None:
@@ -353,7 +352,7 @@ def check(program: Path, old_program: Path) -> None:
         check_cluster(machines)
         check_recovery(machines)
     old_source = Path("old-source").resolve()
-    old_release.export(OLD_RELEASE, old_source)
+    old_release.export(old_release.COMMIT, old_source)
     with site.machines(3) as machines:
         bootstrap(machines, build_package(old_program, old_source))
         check_upgrade(machines, package)

@@ -1,8 +1,5 @@
 """The scenarios of the chart. Each begins and ends with three ready nodes under load."""
 
-# The release whose chart and program the scenario `upgrade` starts from.
-PREVIOUS_RELEASE = "ae369e1f"
-
 # The scenarios of a part share one Kubernetes cluster and one installation. Each also runs alone.
 PARTS = {
     "changes": ("rollout", "scaling", "reinstall"),
