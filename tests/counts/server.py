@@ -19,7 +19,6 @@ from harness.servers import Port
 from holdfast_client import Consistency
 from holdfast_client import _messages as messages
 from holdfast_client._frames import FrameReader, encode_body, encode_frame
-from holdfast_client._protocol import VERSION_MAX, VERSION_MIN
 
 from counts import callgrind
 from counts.baseline import Counts
@@ -61,7 +60,7 @@ class Driver:
         self._keys = (b"costs/%010d" % (number % KEYS) for number in itertools.count(step=KEY_STRIDE))
         self._values: dict[bytes, bytes] = {}
         self._held: tuple[bytes, int] | None = None
-        hello = messages.Hello(VERSION_MIN, VERSION_MAX, None, "costs")
+        hello = messages.Hello(messages.VERSION_MIN, messages.VERSION_MAX, None, "costs")
         self._exchange(Shape(len(sockets), 1, 1, 0), [hello] * len(sockets), messages.Welcome)
         tick = ONE._replace(interval_us=TICK_US)
         [opened] = self._exchange(tick, [messages.SessionOpen(1, 60_000, "")], messages.SessionOpened)
