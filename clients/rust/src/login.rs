@@ -46,8 +46,9 @@ fn first_line(mut source: impl BufRead) -> io::Result<String> {
         [0xFE, 0xFF, ..] => String::from_utf16be(&finish_line(bytes, source, *b"\0\n")?).ok(),
         // A UTF-8 mark settles the encoding, so that a password may contain zero bytes.
         [0xEF, 0xBB, 0xBF, ..] => String::from_utf8(bytes).ok(),
-        _ if bytes.contains(&0) => {
-            return Err(wrong_encoding("has zero bytes, like UTF-16 without a byte order mark"));
+        // In a script such as Cyrillic, every other byte is a control character instead of zero.
+        _ if bytes.contains(&0) || bytes.iter().take(2).any(|byte| *byte < b'\t') => {
+            return Err(wrong_encoding("looks like UTF-16 without a byte order mark"));
         }
         _ => String::from_utf8(bytes).ok(),
     };
@@ -147,7 +148,7 @@ mod tests {
     /// Regression: UTF-16 without a byte order mark was read with its zero bytes.
     #[test]
     fn utf16_without_a_byte_order_mark_is_rejected_with_the_cause() {
-        for bytes in [b"a\0b\0\n\0", b"\0a\0b\0\n"] {
+        for bytes in [b"a\0b\0\n\0", b"\0a\0b\0\n", b"\x3f\x04\x30\x04\n\0"] {
             let error = secret_of(&bytes[..]).unwrap_err().to_string();
             assert!(error.contains("UTF-16 without a byte order mark"), "{error}");
         }
