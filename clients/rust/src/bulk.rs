@@ -258,6 +258,6 @@ fn unexpected(response: Option<&BulkResponse>) -> Error {
 
 /// Returns whether a later attempt, possibly on another node, may succeed.
 fn is_transient(error: &Error) -> bool {
-    // A new cluster raises its feature level once all members have connected.
+    // A new cluster of 0.1.6 raises its feature level once all members have connected.
     !is_permanent(error.code()) || error.code() == ErrorCode::UpgradePending
 }

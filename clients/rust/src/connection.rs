@@ -33,17 +33,17 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use protocol::{
-    BulkRequest, BulkResponse, Certainty, Consistency, DecodeError, ErrorCode, Frame,
-    HANDSHAKE_BODY_BYTES_MAX, Hello, Login, Origin, Request, Response, Welcome, frame,
+    BulkRequest, BulkResponse, Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX,
+    Hello, Login, Origin, Request, Response, Welcome, frame,
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::Error;
-use crate::core::reply_body_bytes_max;
+use crate::core::{decode_welcome, reply_body_bytes_max};
 use crate::resolver::{self, NodeAddr};
 use crate::tls::{Connector, Stream, Tls, refusal, wrap_stream};
 
@@ -349,22 +349,6 @@ pub(crate) fn poll_read_some(
 
 fn malformed(error: impl Display) -> Error {
     Error::UnexpectedReply { problem: error.to_string() }
-}
-
-/// Like [`Welcome::decode`], but adds advice to a refusal of the client's protocol versions. A node
-/// that is too old knows nothing of the release that the client needs.
-pub(crate) fn decode_welcome(
-    kind: u8,
-    body: Bytes,
-) -> Result<Result<Welcome, protocol::Error>, DecodeError> {
-    let mut welcome = Welcome::decode(kind, body)?;
-    if let Err(refusal) = &mut welcome
-        && refusal.code == ErrorCode::UnsupportedVersion
-    {
-        let advice = "; if the node is older than release 0.1.6, stop all nodes and upgrade them";
-        refusal.message.push_str(advice);
-    }
-    Ok(welcome)
 }
 
 fn unreachable(addr: &str, error: &io::Error) -> Error {

@@ -73,6 +73,7 @@ pub(crate) use self::login_grace::LoginGrace;
 pub use self::logs::log_response;
 pub(crate) use self::logs::stand_in;
 use self::queue::SendQueue;
+pub(crate) use self::replies::decode_welcome;
 pub(crate) use self::replies::{is_permanent, rejects_client};
 use self::session::Session;
 use self::watches::Watches;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use protocol::{
     Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Header, IfNotLeader,
-    LogResponse, Request, Response, StreamResponse, frame, kind,
+    LogResponse, Request, Response, StreamResponse, Welcome, frame, kind,
 };
 
 use super::class::Class;
@@ -12,7 +12,6 @@ use super::conn::{Phase, SentKind};
 use super::logs::envelope;
 use super::{ConnId, Core, Micros, Pending, Role, Ticket};
 use crate::Error;
-use crate::connection::decode_welcome;
 
 /// The timeout of the status request that discovers the other nodes, in microseconds.
 const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
@@ -21,6 +20,22 @@ const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
 const RESPONSIVE_US: u64 = 4_000_000;
 
 const MISMATCHED_RESPONSE: &str = "received a response that does not match its request";
+
+/// Like [`Welcome::decode`], but adds advice to a refusal of the client's protocol versions. A node
+/// that is too old knows nothing of the release that the client needs.
+pub(crate) fn decode_welcome(
+    kind: u8,
+    body: Bytes,
+) -> Result<Result<Welcome, Refusal>, DecodeError> {
+    let mut welcome = Welcome::decode(kind, body)?;
+    if let Err(refusal) = &mut welcome
+        && refusal.code == ErrorCode::UnsupportedVersion
+    {
+        let advice = "; if the node is older than release 0.1.6, stop all nodes and upgrade them";
+        refusal.message.push_str(advice);
+    }
+    Ok(welcome)
+}
 
 impl Core {
     /// Handles the first message on a connection. It is either the node's `Welcome` or a rejection

@@ -443,7 +443,10 @@ impl State {
                 self.watches.poll(request_id, watch, to);
                 None
             }
-            Request::KeepPlace { .. } | Request::Readers { .. } => {
+            Request::Readers { .. } => {
+                Some(Response::Readers { revision: self.revision, readers: Vec::new() })
+            }
+            Request::KeepPlace { .. } => {
                 Some(refusal(ErrorCode::UpgradePending, "the fake node has no change feed"))
             }
             Request::Transaction { operations, .. } => Some(self.transaction(operations)),

@@ -415,7 +415,7 @@ async fn watcher_sees_each_event_once_across_connections() {
         }
     }
     assert_eq!(catch_up(&mut watcher).await, written);
-    node.until(|state| state.watches.streams_opened == 3).await;
+    node.until(|state| state.watches.streams_opened == 5).await;
 }
 
 #[tokio::test]

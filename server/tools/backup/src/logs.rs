@@ -78,7 +78,7 @@ pub(crate) async fn require_permission(client: &Client, names: &[Bytes]) -> Resu
 }
 
 /// Fails unless the user can manage the log `name`. Changes nothing. Retries for `wait`,
-/// because a new cluster enables logs only after all its members have connected.
+/// because a new cluster of 0.1.6 enables logs only after all its members have connected.
 pub(crate) async fn require_support(
     client: &Client,
     name: &Bytes,
