@@ -34,9 +34,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The log filter of `HOLDFAST_LOG`. The default level is `info`.
 pub fn filter() -> Result<EnvFilter, String> {
-    let directives = std::env::var("HOLDFAST_LOG").unwrap_or_default();
-    let builder = EnvFilter::builder().with_default_directive(Level::INFO.into());
-    builder.parse(directives).map_err(|error| format!("HOLDFAST_LOG: {error}"))
+    parse_filter(&std::env::var("HOLDFAST_LOG").unwrap_or_default())
+}
+
+/// A filter that names only targets keeps the warnings of all others. A later level replaces that.
+fn parse_filter(directives: &str) -> Result<EnvFilter, String> {
+    let default = if directives.is_empty() { "info" } else { "warn" };
+    let filter = EnvFilter::builder().parse(format!("{default},{directives}"));
+    filter.map_err(|error| format!("HOLDFAST_LOG: {error}"))
 }
 
 /// A log writer that never blocks.
@@ -258,6 +263,16 @@ mod tests {
     }
 
     /// Regression test: logging blocked when stderr was not read, which stalled the whole node.
+    /// Regression test: `server=info` dropped the warnings of all other crates.
+    #[test]
+    fn filter_for_some_targets_keeps_the_warnings_of_the_others() {
+        for (directives, expected) in
+            [("", "info"), ("server=info", "server=info,warn"), ("error", "error")]
+        {
+            assert_eq!(parse_filter(directives).unwrap().to_string(), expected);
+        }
+    }
+
     #[test]
     fn dropped_lines_are_counted_at_the_gap() {
         let (mut output, reader) = output();
