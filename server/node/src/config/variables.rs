@@ -69,7 +69,9 @@ pub(crate) fn ignored_variables(
                 return None;
             }
             let nearest = nearest(known(), rest)?;
-            let message = format!("{name} is not a known setting; did you mean {PREFIX}{nearest}?");
+            let is_similar = 2 * distance(nearest, rest) <= rest.len();
+            let hint = is_similar.then(|| format!("; did you mean {PREFIX}{nearest}?"));
+            let message = format!("{name} is not a known setting{}", hint.unwrap_or_default());
             let is_misspelled_setting = !value.is_empty()
                 && settings().any(|setting| setting == nearest)
                 && is_misspelling(nearest, rest);
@@ -123,13 +125,13 @@ fn is_word_boundary(before: &str) -> bool {
     before.is_empty() || before.ends_with('_')
 }
 
-/// The Levenshtein distance between two names. If one name is a prefix of the other, the extra
-/// characters cost half, so that `DATA_DIR` is close to `DATA`.
+/// The edit distance between two names, in which swapping neighbors is one edit. If one name is a
+/// prefix of the other, the extra characters cost half, so that `DATA_DIR` is close to `DATA`.
 fn distance(known: &str, given: &str) -> usize {
     if given.starts_with(known) || known.starts_with(given) {
         return given.len().abs_diff(known.len()) / 2;
     }
-    strsim::levenshtein(known, given)
+    strsim::osa_distance(known, given)
 }
 
 #[cfg(test)]
@@ -138,6 +140,15 @@ mod tests {
 
     fn warnings(variables: &[(&str, &str)]) -> Vec<String> {
         unknown_variables(variables.iter().map(|(name, value)| (name.into(), value.into())))
+    }
+
+    /// Regression test: `HOLDFAST_SPIN_US` got the advice to use `HOLDFAST_PEERS`, and two swapped
+    /// letters did not count as a misspelling.
+    #[test]
+    fn only_a_similar_setting_is_suggested() {
+        let removed = warnings(&[("HOLDFAST_SPIN_US", "0")]);
+        assert_eq!(removed, ["HOLDFAST_SPIN_US is not a known setting"]);
+        assert!(is_misspelling("HISTORY", "HISTROY"));
     }
 
     /// Regression test: `HOLDFAST_DATA_DIR` was silently ignored, so the node started with an empty
