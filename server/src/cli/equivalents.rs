@@ -37,7 +37,7 @@ const ZNODES: &[&str] = &["", "znode"];
 const REMOVED: &[Rule] = &[
     (TOP, &["append"],
      "`holdfast log append NAME VALUE` appends a message to a log; to write a numbered key, use \
-      `put_numbered` in `holdfast txn`"),
+      `put_numbered` in the JSON form of `holdfast txn`"),
     (TOP, &["trim"],
      "`holdfast log trim NAME --before N` trims a log; numbered keys are ordinary keys, so see \
       `holdfast help del`"),

@@ -9,6 +9,8 @@ use jiff::{Span, SpanRelativeTo};
 
 const SIZE_FORMS: &str = "a size in bytes, such as 65536, 64KiB, 256MiB or 1GiB";
 const DURATION_FORMS: &str = "a duration with a unit, such as 500ms, 10s, 5m, 1h or 7d";
+const FRACTION: &str = "only the last number may have a fraction, with a leading digit and a unit \
+    of at most hours; write 36h for 1.5d";
 const COMMA: &str = "a comma can separate decimals or thousands; use a decimal point, or no comma";
 
 /// The prefixes of sizes, from the first power of 1,000 or 1,024 upward.
@@ -83,7 +85,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if !text.starts_with('P') && text.split(|it: char| !it.is_alphabetic()).any(|it| it == "M") {
         return Err(months());
     }
-    let span: Span = text.to_lowercase().parse().map_err(|_| DURATION_FORMS)?;
+    let malformed = |_| if text.contains('.') { because(FRACTION) } else { DURATION_FORMS.into() };
+    let span: Span = text.to_lowercase().parse().map_err(malformed)?;
     let length = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| months())?;
     let length = Duration::try_from(length).map_err(|_| DURATION_FORMS)?;
     if !length.subsec_nanos().is_multiple_of(1_000_000) {
@@ -197,9 +200,10 @@ mod tests {
 
     #[test]
     fn negative_and_calendar_durations_are_rejected() {
-        for bad in ["1h ago", "-PT1H", "P1M", "1y", "1.5d"] {
+        for bad in ["1h ago", "-PT1H", "P1M", "1y"] {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
+        assert!(parse_duration("1.5d").unwrap_err().contains("36h"));
     }
 
     #[test]

@@ -298,7 +298,8 @@ impl Chain {
     fn select_by_time(&mut self, cluster: usize, revision: u64) -> Option<(u64, Vec<String>)> {
         let Cluster { id, reads, restorable, is_archive_ahead, .. } = &self.clusters[cluster];
         let time_ms = reads[&revision].before_ms;
-        let at = format!("--at=@{}.{:03}", time_ms / 1_000, time_ms % 1_000);
+        let fraction = format!(".{:03}Z", time_ms % 1_000);
+        let at = format!("--at={}", ctl::date::utc(time_ms).replace(" UTC", &fraction));
         let is_archived = |offset| restorable.contains(&revision.wrapping_add_signed(offset));
         let is_covered = [-1, 1].map(is_archived) == [true; 2]
             && reads[&(revision + 1)].after_ms > time_ms + STAMP_ERROR_MS;

@@ -5,8 +5,9 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use support::units::parse_duration;
 
-const TIME_FORMS: &str = "expected a time with a zone, such as 2026-03-14T09:26:53Z, \
-    2026-03-14T10:26:53.5+01:00 or '2026-03-14 09:26:53 UTC', or a relative time such as '15m ago'";
+const TIME_FORMS: &str = "expected a time with a zone in the form of 2026-03-14T09:26:53Z, \
+    2026-03-14T10:26:53.5+01:00 (`date -Iseconds`) or '2026-03-14 09:26:53 UTC', or a relative \
+    time such as '15m ago'";
 
 /// The Gregorian calendar repeats exactly after this many years.
 const YEARS_PER_CYCLE: u64 = 400;
