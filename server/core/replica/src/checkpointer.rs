@@ -530,6 +530,10 @@ pub(crate) fn newest_checkpoint(engine: &Engine<impl Disk>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use engine::{Append, Entry, HardState};
+
     use super::*;
     use crate::testing::{Fixture, put_entry};
 
@@ -598,6 +602,42 @@ mod tests {
         checkpointer.done();
         checkpointer.cancel_last();
         assert!(checkpointer.is_stopping_alone() && !checkpointer.must_save_window());
+    }
+
+    /// Regression: a node never deleted the checkpoint before a peer's snapshot, so it had no space
+    /// for the next one, and stayed full.
+    #[test]
+    fn full_disk_gives_up_the_older_checkpoint_once_the_log_follows_a_snapshot() {
+        let (mut node, mut checkpointer) = (Fixture::follower(), Checkpointer::new(1 << 30));
+        let origin = CheckpointOrigin::Installed;
+        for (write, index) in [(1, 10), (2, 20)] {
+            let (at, slots) = (Position { index, term: 1 }, node.engine.value_slots(Vec::new()));
+            node.engine.checkpoint_begin(at, origin, 0, slots).unwrap();
+            node.engine.checkpoint_finish(origin);
+            turn_until(&mut node, |node| node.engine.checkpoints().iter().any(|it| it.at == at));
+            node.engine.append(Append {
+                write,
+                hard_state: Some(HardState { term: 1, vote: 0 }),
+                reset: Some(at),
+                repairs: Vec::new(),
+                entries: vec![Entry { index: index + 1, term: 1, kind: 0, payload: put_entry() }],
+            });
+            turn_until(&mut node, |node| node.engine.durable().0.index > index);
+        }
+        let retained = [20, 20, 20, 21].map(|applied_index| {
+            checkpointer.lacked_space(&mut node.engine, applied_index);
+            node.engine.checkpoints().len()
+        });
+        assert_eq!(retained, [2, 2, 2, 1]);
+    }
+
+    fn turn_until(node: &mut Fixture, is_done: impl Fn(&Fixture) -> bool) {
+        while !is_done(node) {
+            node.engine.wait(Some(Duration::from_millis(1)));
+            node.now.0 += 1_000;
+            assert!(node.now.0 < 10_000_000, "the disk completes its writes");
+            node.engine.turn(node.now.0, &mut Vec::new()).unwrap();
+        }
     }
 
     /// Returns a leader with one key, and a checkpointer that has begun to stream it.

@@ -372,6 +372,30 @@ async fn running_node_derives_its_memory_limit_again() {
     timeout(Duration::from_secs(10), shrunk).await.expect("the pool follows the new limit");
 }
 
+/// Regression: after a burst of large writes, a node of 256 MiB kept 130 MiB of mostly free pages,
+/// and accepted a sixth of the keys.
+#[tokio::test]
+async fn small_node_returns_freed_pages_without_a_delay() {
+    use std::sync::Arc;
+
+    use mimalloc::sys::mi_option_purge_delay;
+    use service::budget::Budget;
+    use service::listener::Phase;
+    use tokio::time::{sleep, timeout};
+
+    let config = load(None, &[], &[("memory-max", "256MiB")]).unwrap();
+    let budget = Arc::new(Budget::new(config.memory.request_bytes_max));
+    let phase = Arc::new(parking_lot::RwLock::new(Phase::Opening));
+    tokio::spawn(crate::memory_monitor::run(config.memory_settings, config.memory, budget, phase));
+    // Other nodes in this process set the option too, so it may be 0 only briefly.
+    let is_immediate = async {
+        while mimalloc::option_get(mi_option_purge_delay) != 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_secs(10), is_immediate).await.expect("the purge has no delay");
+}
+
 #[test]
 fn memory_limit_bounds_the_other_memory_settings() {
     let load = |recent: &str| {

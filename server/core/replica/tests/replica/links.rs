@@ -1,5 +1,6 @@
 //! Tests of the changes that depend on links, in a cluster whose links fail.
 
+use bytes::Bytes;
 use protocol::{Certainty, ErrorCode, MemberChange, Response};
 use raft::{Micros, NodeId};
 use replica::membership::{JoinRequest, Member, MemberInfo};
@@ -73,6 +74,28 @@ fn settled(mut cluster: Cluster) -> (Cluster, u64, [u64; 2]) {
     let mut followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
     followers.sort_unstable();
     (cluster, leader, followers)
+}
+
+/// Regression: a former leader's empty replies to requests for history postponed every election.
+#[test]
+fn only_bulk_replies_with_data_postpone_an_election() {
+    for bytes in [Bytes::new(), Bytes::from_static(b"data")] {
+        let page = PeerMessage::HistoryPage { id: 0, is_complete: false, bytes: bytes.clone() };
+        let run = PeerMessage::FeedRun { id: 0, held_from: 1.into(), bytes: bytes.clone() };
+        for reply in [page, run] {
+            let (mut cluster, leader, followers) = settled(Cluster::led().0);
+            for _ in 0..500 {
+                // Only these replies reach the followers.
+                cluster.end_isolation();
+                for follower in followers {
+                    cluster.deliver(leader, follower, reply.clone());
+                }
+                cluster.isolate(leader);
+                cluster.advance(10);
+            }
+            assert_eq!(cluster.ready_leader().is_some(), bytes.is_empty(), "{reply:?}");
+        }
+    }
 }
 
 fn assert_refused(answer: &Answer, cause: &str) {

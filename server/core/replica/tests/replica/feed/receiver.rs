@@ -2,6 +2,7 @@
 //! requests, and answer in place of the peers.
 
 use bytes::Bytes;
+use raft::Message;
 use replica::HistoryLimits;
 use replica::peer_message::PeerMessage;
 use state::fuzzing::harness::{Node, put};
@@ -9,7 +10,7 @@ use state::{FEED_LEVEL, Origin, Run, RunSize};
 
 use super::{compact_window, discard_runs, has_runs, is_pull, put_small, replay, with_small_feed};
 use crate::cluster::Cluster;
-use crate::space::Logged;
+use crate::space::{self, Logged};
 
 /// Returns a cluster that intercepts requests for the feed, and its leader, which has no runs.
 fn with_gap() -> (Cluster, u64) {
@@ -64,6 +65,32 @@ fn leader_proposes_one_compaction_of_only_what_every_peer_lacks() {
         assert_eq!(cluster.node(leader).raft().last_index().0, last + 1);
         assert_eq!(settled_floor(&mut cluster, leader), 10);
     }
+}
+
+/// Regression: the leader waited for changes from a follower that could not catch up from the log,
+/// and so never let it discard its data.
+#[test]
+fn leader_expects_no_changes_from_a_follower_beyond_the_log() {
+    let (mut cluster, leader) = with_small_feed();
+    let lagging = leader % 3 + 1;
+    cluster.close_links(lagging);
+    let last = cluster.node(leader).raft().last_index();
+    while cluster.node(leader).raft().log_start().index <= last {
+        assert!(space::put(&mut cluster, leader, 0));
+    }
+    cluster
+        .intercept(|it| is_pull(it) || matches!(it, PeerMessage::Raft(Message::Snapshot { .. })));
+    cluster.reconnect(lagging);
+    cluster.advance(500);
+    discard_runs(&mut cluster, leader);
+    for _ in 0..2 {
+        let (peer, pull) =
+            cluster.run_until(|cluster| cluster.intercepted.pop().filter(|(_, it)| is_pull(it)));
+        let PeerMessage::FeedPull { id, after, .. } = pull else { panic!("{pull:?}") };
+        let held_from = if peer == lagging { after } else { 9.into() };
+        cluster.deliver(peer, leader, PeerMessage::FeedRun { id, held_from, bytes: Bytes::new() });
+    }
+    assert_eq!(settled_floor(&mut cluster, leader), 10);
 }
 
 #[test]
