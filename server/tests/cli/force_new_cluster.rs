@@ -1,6 +1,8 @@
 //! Tests of quorum loss, and of the recovery from it.
 
+use engine::disk::open::{Backend, open_disk};
 use kit::wait;
+use service::CertificateRule;
 use support::clock::Clock;
 
 use crate::support::{Cluster, Process, dead_endpoint, holdfast, layout, run, words};
@@ -20,6 +22,10 @@ fn last_surviving_node_forms_a_new_cluster_that_others_join() {
     let mut force = holdfast(&["member", "force-new-cluster"]);
     run(force.arg(cluster.data(1))).expect(1, &["would abandon the cluster", "--yes"]);
     run(force.arg("--yes")).expect(0, &[]);
+    // Without this mark, 0.1.6 would let a certificate be a different user on each port.
+    let (disk, _) = open_disk(&cluster.data(1), Backend::Syscall).unwrap();
+    let incarnation = engine::read_meta(disk, &cluster.data(1)).unwrap().incarnation;
+    assert_eq!(CertificateRule::mark_unified(incarnation), incarnation);
 
     // Restart the survivor with its original settings.
     cluster.start_node(1);

@@ -145,6 +145,6 @@ mod tests {
         assert!(report(&node).is_broken(3, 2) && report(&node).conditions[&2] == Conditions(2));
         node.peers.up(member(2), None, Link(7), String::new());
         assert_eq!(node.peers.broken_since(NodeId(3), NodeId(2)), None);
-        assert!(!report(&node).is_broken(3, 2) && !report(&node).conditions.contains_key(&2));
+        assert!(!report(&node).is_broken(3, 2) && report(&node).conditions[&2] == Conditions(0));
     }
 }

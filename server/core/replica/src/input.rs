@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use engine::{Pin, ReadError, ValueRequest};
-use protocol::{
-    IfNotLeader, LeaderHint, MemberChange, NodeStatus, Response, };
+use protocol::{IfNotLeader, LeaderHint, MemberChange, NodeStatus, Response};
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use state::Outcome;
 use state::{ChangeSlice, Compaction, Results};

@@ -91,37 +91,32 @@ pub enum Forward {
         /// The session ID.
         session: u64,
     },
-    /// Renews a session whose client has yet to log in. Sent only to a leader that supports feature
-    /// level 11.
+    /// Renews a session whose client has yet to log in.
     ProvisionalKeepAlive {
         /// The session ID.
         session: u64,
     },
     /// Asks the leader to retain a revision that a client is paging through. There is no response.
-    /// Sent only to a leader that supports feature level (format version) 2.
     Scan {
         /// The revision to retain.
         revision: u64,
     },
     /// Reports how much of the feed fits in the size limit on a member that has all of it. There is
-    /// no response. Sent only to a leader that supports feature level 10.
+    /// no response.
     FeedFits {
         /// The first revision that fits.
         revision: u64,
     },
-    /// Requests the member list with each member's replication lag. Sent only to a leader that
-    /// supports feature level (format version) 2.
+    /// Requests the member list with each member's replication lag.
     Members,
-    /// Reads or renews the timer of a lease. Sent only to a leader that supports feature level 3.
+    /// Reads or renews the timer of a lease.
     LeaseTimer(LeaseTimerRequest),
-    /// Promotes a learner; the response is the member list. Sent only to a leader that supports
-    /// feature level 3.
+    /// Promotes a learner; the response is the member list.
     Promote {
         /// The learner's ID.
         node: u64,
     },
-    /// Removes a member; the response is the member list. Sent only to a leader that supports
-    /// feature level 3.
+    /// Removes a member; the response is the member list.
     Remove {
         /// The member's ID.
         node: u64,

@@ -320,7 +320,7 @@ fn hello_reports_encryption_in_a_header_byte_that_was_padding() {
     let Some(PeerMessage::Hello(hello)) = plain.clone() else { panic!("no sample is a hello") };
     let message = PeerMessage::Hello(Hello { is_encrypted: true, ..hello });
     let mut wire = joined(&message);
-    assert_eq!(wire[8..16], [1, 5, 5, PEER_VERSION, 1, 0, 0, 0]);
+    assert_eq!(wire[8..16], [1, 5, 7, PEER_VERSION, 1, 0, 0, 0]);
     assert_eq!(wire[16..], joined(&plain.unwrap())[16..]);
     assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(Some(message)));
 }

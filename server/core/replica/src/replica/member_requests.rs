@@ -103,6 +103,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             MembersRequest::List | MembersRequest::ListViaLeader => {
                 Ok(Poll::Ready(Response::Members(Box::new(members::list(&context!(self), nodes)))))
             }
+            // The removal of a reserved ID needs commands.
+            MembersRequest::Change(MemberChange::Remove { .. })
+                if !self.levels.allows_commands(&self.state) =>
+            {
+                Ok(Poll::Pending)
+            }
             MembersRequest::Change(change) | MembersRequest::ChangeViaLeader(change) => {
                 let proposed = self.propose_change(change, nodes, survey)?;
                 if let MembersRequest::Change(MemberChange::Remove { node }) = request

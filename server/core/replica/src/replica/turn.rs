@@ -123,6 +123,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Adds a command that the leader itself issues to the entry being built.
     pub(super) fn push_own(&mut self, command: &Command) {
+        assert!(self.levels.allows_commands(&self.state), "the raise precedes every command");
         self.quotas.observe_own(command);
         self.proposer.push_own(&self.clock, command);
     }

@@ -105,7 +105,8 @@ impl<O: PeerQueue> Cluster<O> {
 
     /// The ID of a leader that is ready to serve reads and is not isolated.
     pub fn ready_leader(&self) -> Option<u64> {
-        let leaders = self.nodes().map(Replica::raft).filter(|raft| raft.is_leader_ready());
+        let leaders = self.nodes().filter(|node| node.state().read().level() >= state::LEVEL_MIN);
+        let leaders = leaders.map(Replica::raft).filter(|raft| raft.is_leader_ready());
         leaders.map(|raft| raft.id().0).find(|id| !self.isolated.contains(id))
     }
 

@@ -15,13 +15,15 @@ use replica::{
     AcquireWait, Answer, ClientId, Finding, Input, Job, KnownNodes, MembersRequest, Proposal,
     Replica, ReplicaError, ReplyTo, SpaceNeed,
 };
-use state::{Command, Origin, Outcome, State, Wait, encode_command};
+use state::{Command, Credential, Origin, Outcome, State, Wait, encode_command, set_principal};
 
 pub(crate) struct Cluster {
     nodes: simulated::Cluster<Recorder>,
     last_request: u64,
     /// The party and the connection of later proposals. Party 0 is the node itself.
     pub(crate) sender: Sender,
+    /// The user of later proposals, or 0 for none.
+    pub(crate) user: u64,
     /// Whether a follower rejects the test's requests or forwards them to the leader.
     if_not_leader: IfNotLeader,
     is_intercepted: Option<fn(&PeerMessage) -> bool>,
@@ -60,6 +62,7 @@ impl Cluster {
             nodes,
             last_request: 0,
             sender: Sender { party: 0, connection: 1 },
+            user: 0,
             if_not_leader: IfNotLeader::Refuse,
             is_intercepted: None,
             intercepted: Vec::new(),
@@ -193,6 +196,9 @@ impl Cluster {
     ) -> u64 {
         let mut encoded = BytesMut::new();
         encode_command(origin, command, &mut encoded);
+        if self.user != 0 {
+            set_principal(self.user, Credential::NONE, &mut encoded);
+        }
         let (reply_to, command) = (self.reply_to(), encoded.freeze());
         let (if_not_leader, party) = (self.if_not_leader, self.sender.party);
         self.push(

@@ -16,7 +16,7 @@ use state::{Command, RELEASE_0_2_LEVEL, State, encode_operations};
 
 use crate::capacity::random_key;
 use crate::cluster::Cluster;
-use crate::space::{check_count, delete, fill, put};
+use crate::space::{check_count, delete, fill, fill_equal_disks, put};
 
 const KEYS: u64 = 300;
 
@@ -240,9 +240,9 @@ fn discard_needs_no_free_space() {
 /// discard the last copy.
 #[test]
 fn follower_installs_the_largest_state_that_equal_disks_accept() {
-    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    let (mut cluster, _) = Cluster::led_with_short_logs();
     (1..=3).for_each(|id| cluster.disk(id).set_capacity(Some(24 << 20)));
-    let old = fill(&mut cluster, leader, 0);
+    let (old, leader) = fill_equal_disks(&mut cluster, 0);
     check_count(&mut cluster, usize::try_from(old).expect("the number is small"));
     let follower = leader % 3 + 1;
     // With an open link, the leader would pin a checkpoint and its history for the follower.

@@ -90,11 +90,13 @@ fn peer_below_the_minimum_level_is_no_part_of_a_quorum() {
     cluster.start(1, Recorder::default());
     cluster.settings.tuning.level_max = LEVEL_MIN - 1;
     cluster.start(2, Recorder::default());
-    cluster.reconnect_all();
-    for _ in 0..5_000 {
-        cluster.step();
-        assert!(cluster.nodes().all(|node| node.raft().leader().is_none()));
+    for links in 1..=2 {
+        cluster.reconnect_all();
+        for _ in 0..5_000 {
+            cluster.step();
+            assert!(cluster.nodes().all(|node| node.raft().leader().is_none()));
+        }
+        assert_eq!(cluster.node(1).outbox().closed.len(), links);
     }
-    assert_eq!(cluster.node(1).outbox().closed.len(), 1);
     assert_eq!(cluster.read(1, State::level), FIRST_LEVEL);
 }

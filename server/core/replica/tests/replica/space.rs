@@ -20,17 +20,25 @@ fn key(number: u64) -> Bytes {
 
 /// Puts one key. Returns whether there was space for it.
 pub(crate) fn put(cluster: &mut Cluster, leader: u64, number: u64) -> bool {
+    try_put(cluster, leader, number).expect("the node is the leader")
+}
+
+/// Like [`put`], but returns `None` if the node has handed over its leadership.
+fn try_put(cluster: &mut Cluster, leader: u64, number: u64) -> Option<bool> {
     let value = Bytes::from(vec![number.to_le_bytes()[0]; VALUE_BYTES]);
     loop {
         let command = Command::Put { key: key(number), value: value.clone() };
         let answer = cluster.execute(leader, &command);
         let Answer::Error(error) = answer else {
             assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
-            return true;
+            return Some(true);
         };
         assert_eq!(error.certainty, Certainty::NotDone);
         if error.code == ErrorCode::ResourceExhausted {
-            return false;
+            return Some(false);
+        }
+        if !cluster.node(leader).raft().is_leader_ready() {
+            return None;
         }
         assert_eq!(error.code, ErrorCode::TooManyRequests, "{error:?}");
     }
@@ -67,6 +75,22 @@ pub(crate) fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
     refused.expect("some put is refused")
 }
 
+/// Like [`fill`], for disks of equal size, and also returns the final leader. The frames of the
+/// nodes differ, so the followers may have room for one more entry, and the leader then hands over.
+pub(crate) fn fill_equal_disks(cluster: &mut Cluster, first: u64) -> (u64, u64) {
+    let (mut count, mut attempts) = (0, 0..10_000);
+    loop {
+        let leader = cluster.leader();
+        attempts.next().expect("some put is accepted, and a later one refused");
+        match try_put(cluster, leader, first + count) {
+            Some(true) => count += 1,
+            Some(false) if count > 0 => return (count, leader),
+            Some(false) => assert!(attempts.start < 100, "the leader learns of free space"),
+            None => {}
+        }
+    }
+}
+
 pub(crate) fn check_count(cluster: &mut Cluster, count: usize) {
     (1..=3).for_each(|id| cluster.await_state(id, |state| state.keys() == count));
 }
@@ -99,6 +123,9 @@ impl Half {
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
     let (mut cluster, mut leader) = Cluster::led();
     let are_all_full = (1..=3).all(|id| full(id, leader));
+    // The first frames differ between the nodes. After these, all begin their second log file with
+    // the same put, so that the leader is not full one put before its followers.
+    (0..3).for_each(|_| delete(&mut cluster, leader, vec![0]));
     cluster.run_until(|cluster| {
         let ready = (1..=3).map(|id| cluster.node(id).engine().status().slots_ready);
         ready.into_iter().all(|ready| ready == 6).then_some(())
@@ -108,7 +135,12 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
     }
     let (mut keys, mut end) = (Vec::new(), 0);
     for round in 0..4 {
-        let filled = fill(&mut cluster, leader, end);
+        let filled;
+        (filled, leader) = if are_all_full {
+            fill_equal_disks(&mut cluster, end)
+        } else {
+            (fill(&mut cluster, leader, end), leader)
+        };
         assert!(filled > 80, "only {filled} keys in round {round}");
         keys.extend(end..end + filled);
         end += filled;
@@ -211,11 +243,11 @@ fn leader_rejects_writes_when_a_majority_is_full() {
 
 #[test]
 fn deletes_of_missing_keys_succeed_on_a_full_disk() {
-    let (mut cluster, leader) = Cluster::led();
+    let (mut cluster, _) = Cluster::led();
     for id in 1..=3 {
         cluster.disk(id).set_capacity(Some(24 << 20));
     }
-    let end = fill(&mut cluster, leader, 0);
+    let (end, leader) = fill_equal_disks(&mut cluster, 0);
     // Each delete takes a separate disk write, and together they fill six log files.
     (0..1_500).for_each(|number| delete(&mut cluster, leader, vec![end + number]));
     assert!(!put(&mut cluster, leader, end), "nothing has been freed");
@@ -259,11 +291,11 @@ fn commands_rejected_during_a_transfer_reserve_no_space() {
 /// leadership transfer.
 #[test]
 fn full_leader_can_transfer_leadership() {
-    let (mut cluster, leader) = Cluster::led();
+    let (mut cluster, _) = Cluster::led();
     for id in 1..=3 {
         cluster.disk(id).set_capacity(Some(24 << 20));
     }
-    let keys = fill(&mut cluster, leader, 0);
+    let (keys, leader) = fill_equal_disks(&mut cluster, 0);
     let target = leader % 3 + 1;
     for _ in 0..10 {
         start_failing_transfer(&mut cluster, leader, target);

@@ -22,8 +22,8 @@ use etcd_auth::Namespace;
 use protocol::{Error, ErrorCode, IfNotLeader, Login};
 use replica::{Answer, Input, Proposal, ReplyTo, SpaceNeed, TOKEN_LABEL_PREFIX};
 use state::{
-    CommandRef, HISTORY_LEVEL, Origin, Outcome, Record, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN,
-    State, ValueRef, encode_command_ref, is_valid_name, set_principal,
+    CommandRef, LEVEL_MIN, Origin, Outcome, Record, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, State,
+    ValueRef, encode_command_ref, is_valid_name, set_principal,
 };
 use support::password::PasswordHash;
 use support::random::random;
@@ -171,7 +171,7 @@ async fn open_session(
         // Allow logins on a full disk, because otherwise no client could log in to delete keys.
         room: SpaceNeed::Frees,
         wait: None,
-        level: HISTORY_LEVEL,
+        level: LEVEL_MIN,
         party: 0,
     };
     let answer = service.call(|reply_to| Input::Propose(proposal(reply_to))).await;

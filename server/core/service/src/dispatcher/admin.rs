@@ -6,7 +6,7 @@ use protocol::{
 };
 use replica::{Answer, SpaceNeed};
 use state::{
-    CommandRef, Origin, Outcome, SCALE_LEVEL, encode_command_ref, quota_key, quota_scope_problem,
+    CommandRef, LEVEL_MIN, Origin, Outcome, encode_command_ref, quota_key, quota_scope_problem,
     quota_value,
 };
 
@@ -89,7 +89,7 @@ impl<S: ReplySink> Dispatcher<S> {
         };
         // The record is small, and a full disk is a reason to set a quota.
         let slot = Slot::Quota { pending, change: change.into() };
-        self.propose_encoded(slot, IfNotLeader::Relay, SpaceNeed::Frees, SCALE_LEVEL);
+        self.propose_encoded(slot, IfNotLeader::Relay, SpaceNeed::Frees, LEVEL_MIN);
         Ok(())
     }
 

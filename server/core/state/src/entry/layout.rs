@@ -1,7 +1,6 @@
 //! The byte layout of a command. This module encodes a command, and parses the encoding back into
 //! raw fields.
 
-
 use bytes::{BufMut, BytesMut};
 use protocol::ImportStep;
 

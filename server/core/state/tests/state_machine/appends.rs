@@ -149,7 +149,8 @@ fn sequential_put_before_a_record_fails_from_the_level_of_logs_on() {
     for (level, expected) in [(LOG_LEVEL - 1, None), (LOG_LEVEL, Some(AbortReason::KeyExists))] {
         let mut node = node_at(level);
         append(&mut node, 12, Origin::NONE, &[record("a")]);
-        assert_eq!(abort_reason(transact(&mut node, &[record("b")])), expected);
+        let sequential = Operation::put_sequential(Lifetime::Endless, "log/", "b");
+        assert_eq!(abort_reason(transact(&mut node, &[sequential])), expected);
     }
 }
 

@@ -1,6 +1,7 @@
-//! Rolling upgrade and rollback from release 0.1.6.
+//! Rolling upgrade and rollback from earlier releases.
 
 use bytes::Bytes;
+use engine::format::FORMAT_VERSION;
 use replica::ReplicaError;
 use replica::peer_message::PeerMessage;
 use replica::simulated::Recorder;
@@ -96,4 +97,18 @@ fn outdated_node_learns_the_level_from_a_peer_before_the_log() {
     nodes.deliver(2, 1, PeerMessage::Levels { state: level, supported: level });
     let refused = nodes.error_within(10_000).expect("node 1 exits");
     assert!(matches!(refused, ReplicaError::Level { supported: SUPPORTED_LEVEL, .. }));
+}
+
+/// Release 0.1.4 cannot open a directory that has runs, or that has returned a log file.
+#[test]
+fn node_without_an_upgraded_quorum_can_roll_back() {
+    let Some(set) = Set::unpack("da75c5be/data") else { return };
+    let mut nodes = Cluster::of(&set);
+    nodes.settings.tuning.run_changes = 4;
+    nodes.start(1, Recorder::default());
+    nodes.advance_seconds(40);
+    assert_eq!(nodes.read(1, State::level), state::SCALE_LEVEL);
+    assert!(nodes.read(1, |state| state.feed().runs().is_empty()));
+    let engine = nodes.node(1).engine();
+    assert_eq!((engine.status().slots_returned, engine.meta().format), (0, FORMAT_VERSION));
 }

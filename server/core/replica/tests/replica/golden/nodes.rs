@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use replica::{Answer, HistoryLimits};
-use state::{Command, Origin, Outcome, ValueRef};
+use state::{ADMINISTRATOR, Command, Origin, Outcome, ValueRef};
 
 use super::contents::Set;
 use crate::cluster::Cluster;
@@ -16,6 +16,7 @@ impl Cluster {
         let mut cluster = Cluster::stopped(nodes.keys().copied());
         cluster.settings.checkpoint_interval_bytes = 1 << 20;
         cluster.settings.entry_bytes_max = None;
+        cluster.user = ADMINISTRATOR;
         cluster.settings.history = HistoryLimits::UNLIMITED;
         for (id, files) in nodes {
             for (path, bytes) in &files {
