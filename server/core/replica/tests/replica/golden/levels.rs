@@ -111,4 +111,5 @@ fn node_without_an_upgraded_quorum_can_roll_back() {
     assert!(nodes.read(1, |state| state.feed().runs().is_empty()));
     let engine = nodes.node(1).engine();
     assert_eq!((engine.status().slots_returned, engine.meta().format), (0, FORMAT_VERSION));
+    assert!(!engine.wants_space(), "the idle log would return its surplus files");
 }
