@@ -12,14 +12,14 @@ HELLO, STATS, KEEP_PLACE, LOG_WRITE, LOG_PRODUCERS = 0x01, 0x07, 0x17, 0x60, 0x6
 
 async def count_watches(address: str) -> int:
     """Reads the number of waiting watches from a node's statistics."""
-    statistics, name = await _ask(address, 3, STATS, b""), _text("watches")
+    statistics, name = await _ask(address, 10, STATS, b""), _text("watches")
     require(name in statistics, f"{address} does not count its watches")
     return int.from_bytes(statistics.partition(name)[2][:8], "little")
 
 
 async def commit_offset(leader: str, reader: str, revision: int) -> None:
     """Stores the offset of a named reader of the change feed."""
-    await _ask(leader, 3, KEEP_PLACE, _text(reader) + struct.pack("<Q", revision))
+    await _ask(leader, 10, KEEP_PLACE, _text(reader) + struct.pack("<Q", revision))
 
 
 async def stored_checksum(leader: str, log: str, producer: str) -> int | None:
