@@ -5,6 +5,7 @@ use protocol::{
     Operation, Request, Wait,
 };
 
+use super::calls::reads_state;
 use super::class::Class;
 use super::session::WindowShare;
 use super::{Micros, Pending, Role};
@@ -106,24 +107,9 @@ impl Pending {
     /// Returns whether the request can change state, so that a lost response leaves its outcome
     /// unknown. This is independent of whether the request is safe to retry.
     pub(super) fn changes_state(&self) -> bool {
-        !matches!(
-            self.request,
-            Request::Ping
-                | Request::Status
-                | Request::Members
-                | Request::Survey
-                | Request::Get { .. }
-                | Request::Range { .. }
-                | Request::Figures
-                | Request::GetAt { .. }
-                | Request::Scan(_)
-                | Request::Count { .. }
-                | Request::History { .. }
-                | Request::Watch(_)
-                | Request::Readers { .. }
-                | Request::Locks { .. }
-                | Request::LockQuery { .. }
-        )
+        use Request::{Figures, Members, Ping, Status, Survey};
+        let is_about_node = matches!(self.request, Ping | Status | Members | Survey | Figures);
+        !is_about_node && !reads_state(&self.request)
     }
 
     /// Returns the outcome to report if the call fails now without a response. The outcome is
