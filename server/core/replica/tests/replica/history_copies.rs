@@ -196,6 +196,28 @@ fn discard_is_permitted_only_once_no_history_depends_on_it() {
     assert_eq!(held_from(&mut cluster, leader), None);
 }
 
+/// Regression: a leader without space for the history that it lacked waited for a copy forever, and
+/// so never let a full follower discard its data.
+#[test]
+fn leader_without_space_for_history_permits_a_discard() {
+    let (mut cluster, full, leader) = with_absent_copy();
+    cluster.start(full, replica::simulated::Recorder::default());
+    cluster.intercept(|it| {
+        matches!(it, PeerMessage::SnapshotChunk { .. } | PeerMessage::DiscardPermit { .. })
+    });
+    cluster.rebuild(full);
+    cluster.disk(leader).set_capacity(Some(cluster.disk(leader).used_bytes()));
+    while !cluster.node(leader).engine().is_short_of_slots() {
+        let request = cluster.put(leader);
+        cluster.answer(leader, request);
+    }
+    cluster.deliver(full, leader, PeerMessage::DiscardRequest);
+    cluster.run_until(|cluster| {
+        assert!(held_from(cluster, leader).is_some(), "the history was given up first");
+        cluster.intercepted.pop().filter(|it| matches!(it.1, PeerMessage::DiscardPermit { .. }))
+    });
+}
+
 /// Regression: a checkpoint needs a new entry, so an idle node never stored the end of its fetch.
 #[test]
 fn fetched_history_becomes_durable_in_an_idle_cluster() {
