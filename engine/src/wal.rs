@@ -251,8 +251,8 @@ impl Wal {
     /// Returns a notification that [`Wal::durable_index`] has reached `index`. The call starts no
     /// sync, and the entry need not exist yet.
     ///
-    /// The notification fails only if the log stops or is closed. It does not report truncations,
-    /// so the thread that truncates must tell readers that have passed that index.
+    /// A pending notification fails if the log stops or is closed. It also fails, with
+    /// [`Error::Beyond`] or [`Error::Trimmed`], if the log is truncated before `index` or is reset.
     pub fn when_durable(&self, index: u64) -> Durable {
         self.log.when_durable(index)
     }
@@ -270,6 +270,11 @@ impl Wal {
     /// entry that is truncated before the iterator reaches it gives [`Error::Beyond`].
     pub fn entries(&self, range: impl RangeBounds<u64>) -> Entries<'_> {
         Entries(AnyCursor::Writable(Cursor::new(&self.log, range)))
+    }
+
+    /// Returns the size limit of an entry, which follows from [`slot_bytes`](Options::slot_bytes).
+    pub fn entry_bytes_max(&self) -> usize {
+        self.log.entry_bytes_max()
     }
 
     /// Returns the index of the oldest stored entry, or of the next entry if the log is empty.

@@ -188,12 +188,19 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Makes `last` the index of the last entry, after the engine has queued a truncation or a
-    /// reset.
-    pub(super) fn continue_after(&self, pause: &Pause<'_>, state: &mut State<D>, last: u64) {
+    /// reset that keeps the entries up to `kept`.
+    pub(super) fn continue_after(
+        &self,
+        pause: &Pause<'_>,
+        state: &mut State<D>,
+        kept: u64,
+        last: u64,
+    ) {
         pause.continue_after(last, || {
-            self.publish_durable(state);
             // Only a full log truncates entries without syncing them first.
-            self.waiters.fail_writers(last, &Error::Full, &mut state.woken);
+            self.waiters.fail_writers(kept, &Error::Full, &mut state.woken);
+            self.waiters.fail_removed(kept, last, &mut state.woken);
+            self.publish_durable(state);
         });
     }
 

@@ -41,7 +41,7 @@ type Key = (u64, u64);
 pub(super) enum Role {
     /// The waiter has started a sync, and fails if the log cannot write.
     Writer,
-    /// The waiter only observes, and fails only if the log stops or is closed.
+    /// The waiter only observes, and outlasts a full log.
     Reader,
 }
 
@@ -167,14 +167,28 @@ impl Waiters {
 
     /// Fails the writers that wait for an entry after `last`.
     pub(super) fn fail_writers(&self, last: u64, error: &Error, woken: &mut Vec<Waker>) {
-        self.state.lock().fail(|index, role| index > last && role == Role::Writer, error, woken);
+        let is_failed = |index, role| index > last && role == Role::Writer;
+        self.state.lock().fail(is_failed, |_| error.clone(), woken);
+    }
+
+    /// Fails all waiters after `kept`, because other entries will take the indices up to theirs.
+    /// The log now ends at `last`, which is beyond `kept` after a reset.
+    pub(super) fn fail_removed(&self, kept: u64, last: u64, woken: &mut Vec<Waker>) {
+        let error = |index| {
+            if index > last {
+                Error::Beyond { index, last }
+            } else {
+                Error::Trimmed { first: last + 1 }
+            }
+        };
+        self.state.lock().fail(|index, _| index > kept, error, woken);
     }
 
     /// Fails all current and future waiters. The first error stays.
     pub(super) fn end(&self, error: &Error, woken: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         state.end.get_or_insert_with(|| error.clone());
-        state.fail(|_, _| true, error, woken);
+        state.fail(|_, _| true, |_| error.clone(), woken);
     }
 }
 
@@ -182,11 +196,11 @@ impl State {
     fn fail(
         &mut self,
         is_failed: impl Fn(u64, Role) -> bool,
-        error: &Error,
+        error: impl Fn(u64) -> Error,
         woken: &mut Vec<Waker>,
     ) {
         for (key, (_, waker)) in self.waiting.extract_if(.., |key, it| is_failed(key.0, it.0)) {
-            self.failed.insert(key, error.clone());
+            self.failed.insert(key, error(key.0));
             woken.extend(waker);
         }
     }

@@ -85,6 +85,10 @@ impl<D: Disk> SharedLog<D> {
         Ok((SharedLog::new(opened.engine, options, None, Box::new(|| 0)), opened.recovered.report))
     }
 
+    pub(crate) fn entry_bytes_max(&self) -> usize {
+        self.limits.entry_bytes_max()
+    }
+
     pub(crate) fn first_index(&self) -> u64 {
         self.driver.lock().engine.log_start().index + 1
     }

@@ -196,6 +196,45 @@ fn full_log_fails_a_started_sync_but_not_a_passive_wait() {
     });
 }
 
+/// Regression test: the wait succeeded once another entry had become durable at the same index.
+#[test]
+fn passive_wait_fails_if_a_truncation_drops_its_unwritten_entry() {
+    on_default_backend(|dir, options| {
+        let wal = Wal::open_with(dir, &limited(options, 6)).unwrap();
+        wal.append_batch((1..=1_700).map(payload).collect::<Vec<_>>()).unwrap();
+        let passive = wal.when_durable(1_700);
+        assert!(matches!(wal.sync(), Err(Error::Full)));
+        let kept = wal.durable_index();
+        wal.truncate_after(kept).unwrap();
+        drain(&wal, 0);
+        append_upto(&wal, 1_700);
+        wal.sync().unwrap();
+        let result = passive.wait();
+        assert!(matches!(result, Err(Error::Beyond { index: 1_700, last }) if last == kept));
+    });
+}
+
+/// Regression test: a reader that had passed the removed entries skipped their replacements.
+#[test]
+fn wait_for_a_future_entry_fails_only_if_earlier_entries_are_removed() {
+    on_default_backend(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        append_upto(&wal, 10);
+        let (kept, mut next) = (wal.when_durable(5), wal.when_durable(11));
+        wal.truncate_after(10).unwrap();
+        assert!(next.wait_timeout(Duration::ZERO).is_none());
+        wal.truncate_after(5).unwrap();
+        kept.wait().unwrap();
+        let result = next.wait_timeout(Duration::ZERO);
+        assert!(matches!(result, Some(Err(Error::Beyond { index: 11, last: 5 }))), "{result:?}");
+
+        let [skipped, later] = [20, 21].map(|index| wal.when_durable(index));
+        wal.reset(20, b"").unwrap();
+        assert!(matches!(skipped.wait(), Err(Error::Trimmed { first: 21 })));
+        assert!(matches!(later.wait(), Err(Error::Beyond { index: 21, last: 20 })));
+    });
+}
+
 /// A limit on the size of files makes the write fail.
 #[test]
 fn failed_write_fails_every_wait() {

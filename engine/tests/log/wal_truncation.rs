@@ -164,8 +164,8 @@ fn reset_continues_the_log_at_any_index() {
         let mut wal = Wal::open_with(dir, &options).unwrap();
         // The index is beyond an empty log, inside the log, at its end, and beyond it.
         for index in [500, 600, 900, 1 << 40, 1 << 61] {
-            let (state, waiting) = (u64::to_le_bytes(index), wal.when_durable(index));
-            wal.reset(index, &state).and_then(|()| waiting.wait()).unwrap();
+            let state = u64::to_le_bytes(index);
+            wal.reset(index, &state).and_then(|()| wal.when_durable(index).wait()).unwrap();
             assert_is_reset(&wal, index, &state);
             wal = reopen(wal, dir, &options);
             assert_is_reset(&wal, index, &state);

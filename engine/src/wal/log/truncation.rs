@@ -50,7 +50,7 @@ impl<D: Disk> SharedLog<D> {
             let (write, reset) = (state.next_write(), Some(Position { index, term: TERM }));
             state.engine.append(Append { write, reset, ..Append::default() });
             state.truncation = write;
-            self.driver.continue_after(&pause, &mut state, index);
+            self.driver.continue_after(&pause, &mut state, 0, index);
             // On a full disk, the old entries must make room for the record of the reset.
             self.drop_fallback(&mut state)?;
             self.await_truncation(&mut state)?;
@@ -82,7 +82,7 @@ impl<D: Disk> SharedLog<D> {
             for kept in tracked.iter().filter_map(Weak::upgrade) {
                 kept.fetch_min(last, Ordering::Relaxed);
             }
-            self.driver.continue_after(pause, &mut state, last);
+            self.driver.continue_after(pause, &mut state, last, last);
         }
         self.await_truncation(&mut self.driver.lock())
     }
