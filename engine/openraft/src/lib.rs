@@ -6,8 +6,8 @@
 //! | The vote | The metadata |
 //! | The last purged log ID | The state of the newest checkpoint |
 //!
-//! All values are JSON. The `Wal` starts directly after its newest checkpoint. Blocking calls run
-//! on Tokio's blocking pool.
+//! Each value is a zero byte followed by CBOR; release 0.1.6 stored JSON, which is still read. The
+//! `Wal` starts directly after its newest checkpoint. Blocking calls run on Tokio's blocking pool.
 
 #![cfg(feature = "openraft")]
 
@@ -32,6 +32,23 @@ const QUEUED_BYTES_MAX: usize = 2 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// The most indices that the first entry of an empty log can skip.
 const PLACEHOLDERS_MAX: u64 = 1024;
+/// The first byte of a value in CBOR. No JSON text starts with it.
+const CBOR_MARK: u8 = 0;
+/// The room that [`check_request`] leaves in an entry for its log ID and its field names.
+const ENVELOPE_BYTES: usize = 1024;
+
+/// Fails if a [`LogStore`] on `wal` cannot store an entry with this request, because it is too
+/// large or cannot be decoded again.
+///
+/// Call this before `Raft::client_write`: openraft stops a node whose log refuses an entry.
+pub fn check_request<D: Serialize + DeserializeOwned>(wal: &Wal, request: &D) -> io::Result<()> {
+    let (bytes, bytes_max) = (encode(request)?.len(), wal.entry_bytes_max() - ENVELOPE_BYTES);
+    if bytes > bytes_max {
+        let error = engine::wal::Error::TooLarge { bytes, bytes_max };
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, error));
+    }
+    Ok(())
+}
 
 /// An implementation of [`RaftLogStorage`].
 #[derive(Debug)]
@@ -205,11 +222,19 @@ impl<C: RaftTypeConfig> LogReader<C> {
     }
 }
 
-fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    Ok(serde_json::to_vec(value)?)
+/// Encodes a value. Refuses one that cannot be decoded, which would make the log unreadable.
+fn encode<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![CBOR_MARK];
+    ciborium::into_writer(value, &mut bytes).map_err(io::Error::other)?;
+    decode::<T>(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+    Ok(bytes)
 }
 
 /// Decodes a value. No bytes stand for no value.
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<Option<T>> {
-    Ok(if bytes.is_empty() { None } else { Some(serde_json::from_slice(bytes)?) })
+    match bytes {
+        [] => Ok(None),
+        [CBOR_MARK, cbor @ ..] => ciborium::from_reader(cbor).map(Some).map_err(io::Error::other),
+        json => Ok(Some(serde_json::from_slice(json)?)),
+    }
 }
