@@ -11,7 +11,7 @@
 //! - Keys, sessions and locks stay within the memory limit.
 
 use client::Error;
-use protocol::{ErrorCode, Response};
+use protocol::{Certainty, ErrorCode, Response};
 
 use self::members::Disturbance;
 use self::records::{Records, Step};
@@ -180,6 +180,12 @@ impl Capacity {
             | Step::Drain
             | Step::Compact => return Err(format!("{:?} is refused: {error}", self.step)),
         };
+        if error.certainty() == Certainty::Unknown && self.step != Step::CreatePosition {
+            self.records.doubt_batch();
+            if self.step == Step::TopUp {
+                return Ok(Step::Verify);
+            }
+        }
         if is_short && refused_us >= RELIEF_US_MAX {
             let new = self.new_records;
             return Err(format!(

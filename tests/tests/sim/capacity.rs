@@ -62,6 +62,12 @@ fn leader_compacts_changes_that_a_follower_beyond_the_log_lacks() {
     run_cycles(1_799_400_006, Resource::Disk);
 }
 
+/// Regression test: the checker took a write for not done when a full leader refused its retry.
+#[test]
+fn write_whose_retry_is_refused_is_stored_whole_or_not_at_all() {
+    run_cycles(1_799_620_114, Resource::Disk);
+}
+
 /// Regression test: a leader with full memory refused the session and the lock of the consumer that
 /// would have drained it.
 #[test]

@@ -1,7 +1,7 @@
 //! The client of the `capacity` profile, and the data that the cluster has acknowledged to it.
 //!
 //! It makes one call at a time, through the production client core. It writes in sessions, so that
-//! every outcome is known.
+//! an outcome is unknown only if a full cluster refuses the retry of a write.
 
 use std::collections::BTreeMap;
 
@@ -51,6 +51,8 @@ pub(super) struct Records {
     stored: BTreeMap<Bytes, Bytes>,
     /// The records of the write in flight.
     batch: Vec<(Bytes, Bytes)>,
+    /// The writes whose outcome is unknown. The next verification finds each whole or not at all.
+    uncertain: Vec<Vec<(Bytes, Bytes)>>,
     /// The records that the pages of the current verification have returned.
     read: Vec<(Bytes, Bytes)>,
     last_number: u64,
@@ -67,6 +69,7 @@ impl Records {
             random,
             stored: BTreeMap::new(),
             batch: Vec::new(),
+            uncertain: Vec::new(),
             read: Vec::new(),
             last_number: 0,
             ticket: None,
@@ -149,6 +152,11 @@ impl Records {
         })
     }
 
+    /// Records that the last write of records has an unknown outcome.
+    pub(super) fn doubt_batch(&mut self) {
+        self.uncertain.push(std::mem::take(&mut self.batch));
+    }
+
     /// Checks and records the response to `step`, and returns the next step.
     pub(super) fn acknowledge(&mut self, step: Step, response: Response) -> Result<Step, String> {
         Ok(match (step, response) {
@@ -162,6 +170,11 @@ impl Records {
                 self.read.extend(items.into_iter().map(|found| (found.key, found.item.value)));
                 if more {
                     return Ok(Step::Verify);
+                }
+                for batch in self.uncertain.drain(..) {
+                    if batch.iter().any(|record| self.read.contains(record)) {
+                        self.stored.extend(batch);
+                    }
                 }
                 if std::mem::take(&mut self.read).into_iter().ne(self.stored.clone()) {
                     return Err("the stored records differ from the acknowledged ones".to_owned());
