@@ -90,7 +90,7 @@ func (o *logOp) encode(e *wire.Encoder) {
 	}
 }
 
-// needsV11 reports whether the operation is of no use with protocol version 10.
+// needsV11 reports whether the operation requires protocol version 11.
 func (o logOp) needsV11() bool {
 	// An open fences its predecessor, so it must fail if the consumer's reads or the named
 	// producer's batches would.

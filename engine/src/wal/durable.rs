@@ -41,7 +41,7 @@ type Key = (u64, u64);
 pub(super) enum Role {
     /// The waiter has started a sync, and fails if the log cannot write.
     Writer,
-    /// The waiter only observes, and outlasts a full log.
+    /// The waiter has started no sync, and keeps waiting if the log is full.
     Reader,
 }
 
@@ -171,7 +171,7 @@ impl Waiters {
         self.state.lock().fail(is_failed, |_| error.clone(), woken);
     }
 
-    /// Fails all waiters after `kept`, because other entries will take the indices up to theirs.
+    /// Fails the waiters for indices after `kept`, which a truncation or a reset has invalidated.
     /// The log now ends at `last`, which is beyond `kept` after a reset.
     pub(super) fn fail_removed(&self, kept: u64, last: u64, woken: &mut Vec<Waker>) {
         let error = |index| {

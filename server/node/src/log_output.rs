@@ -37,7 +37,7 @@ pub fn filter() -> Result<EnvFilter, String> {
     parse_filter(&std::env::var("HOLDFAST_LOG").unwrap_or_default())
 }
 
-/// A filter that names only targets keeps the warnings of all others. A later level replaces that.
+/// Targets that the directives do not name log at `warn`, unless a directive sets a default level.
 fn parse_filter(directives: &str) -> Result<EnvFilter, String> {
     let default = if directives.is_empty() { "info" } else { "warn" };
     let filter = EnvFilter::builder().parse(format!("{default},{directives}"));

@@ -61,7 +61,7 @@ pub async fn serve(
     let version = hello.as_ref().map(Hello::common_version).transpose();
     let name = hello.map_or_default(|hello| hello.client);
     let caller = match (&first, &version) {
-        // The version comes first, because no credentials can help a client of another release.
+        // A version mismatch is reported before authentication, which cannot resolve it.
         (_, Err(error)) => Err(error.clone()),
         // Boxed, so that the task does not keep the login's memory for the whole connection.
         (Ok(frame), Ok(_)) => {

@@ -25,8 +25,7 @@ impl Unfinished {
         Ok(reply.item.map(|item| Unfinished(ImportMarker::from_bytes(&item.value))))
     }
 
-    /// Reads the import marker like a client that may lack the `backup` permission. Such a client
-    /// sees no marker.
+    /// Reads the import marker. Returns `None` if the client lacks the `backup` permission.
     pub async fn visible(client: &Client, revision: u64) -> client::Result<Option<Unfinished>> {
         match Unfinished::read(client, revision).await {
             Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(None),
