@@ -29,7 +29,6 @@ use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync};
 use crate::error::{EngineError, Fault};
 use crate::event::{Event, Status};
 use crate::format::slot_path;
-use crate::log::queue::AtomicBatch;
 use crate::log::{Acknowledged, Log};
 use crate::mutant::{self, Mutant};
 use crate::reads::{self, Reads};
@@ -37,13 +36,15 @@ use crate::scrub::{self, Scrub};
 use crate::segment::slots::{Purpose, SlotTable};
 use crate::segment::writer::BuiltFrame;
 use crate::space_level::SpaceGauge;
-use crate::types::{Append, CheckpointOrigin, Location, Meta, Position, SpaceLevel};
+use crate::types::{CheckpointOrigin, Location, Meta, Position, SpaceLevel};
 use crate::values::cleaner::schedule::Cleaning;
 use crate::values::read::Reader;
 use crate::values::warming::Warming;
 use crate::values::writer::ValueLog;
 
+mod appends;
 mod checkpoints;
+mod entries;
 mod meta;
 mod space;
 mod values;
@@ -188,38 +189,6 @@ impl<D: Disk> Engine<D> {
             halted: None,
             is_read_only,
         }
-    }
-
-    /// Queues a write. [`Event::Durable`] reports writes as durable, in order.
-    ///
-    /// Requires:
-    /// - Entries are consecutive, and either extend the log or replace a suffix after the log
-    ///   start.
-    /// - Each payload is at most [`crate::Options::entry_bytes_max`] bytes.
-    /// - A reset refers to a durable checkpoint.
-    /// - Each repair is for a faulty entry that no earlier write replaces, and has that entry's
-    ///   term if the term is known.
-    pub fn append(&mut self, append: Append) {
-        self.append_with_batches(append, &[]);
-    }
-
-    /// Like [`Engine::append`], and writes each of the `batches` of its entries in one frame.
-    pub(crate) fn append_with_batches(&mut self, append: Append, batches: &[AtomicBatch]) {
-        if let Some(at) = append.reset {
-            let is_backed = self.retained.infos().iter().any(|info| info.at == at);
-            assert!(is_backed, "a reset to {at} requires a checkpoint there");
-        }
-        self.log.append(append, batches);
-    }
-
-    /// Queues the write with the number `write`, which removes the entries after `at`.
-    ///
-    /// Requires: `at` is before the last entry and not before the newest checkpoint, and the
-    /// [format version is raised](MetaChange::RaiseFormat).
-    pub(crate) fn truncate(&mut self, write: u64, at: Position) {
-        assert!(self.meta.may_have_tombstones());
-        assert!(self.retained.newest().is_none_or(|newest| newest.at.index <= at.index));
-        self.log.truncate(write, at);
     }
 
     /// Returns the ranges of corrupt entries that have no repair yet, in log order.
@@ -392,19 +361,6 @@ impl<D: Disk> Engine<D> {
     /// shutdown, first call `turn` until `is_idle`.
     pub fn close(self) {
         drop(self);
-    }
-
-    /// Requests the entries `first..=last` from memory or disk. [`Event::Entries`] delivers the
-    /// result with `id`.
-    ///
-    /// The result ends once the payloads reach `bytes_max`, which the last entry may exceed. It
-    /// also ends before an unreadable entry, and is an error if that is the first entry.
-    ///
-    /// Requires: `1 <= first <= last`.
-    pub fn read_entries(&mut self, id: u64, first: u64, last: u64, bytes_max: usize) {
-        assert!(first > 0);
-        assert!(first <= last);
-        self.reads.begin_entries(id, first, last, bytes_max);
     }
 
     /// Whether log file `slot` holds log that only a fallback to the older checkpoint would replay.

@@ -4,8 +4,9 @@
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::vec;
 
+use super::log::SharedLog;
+use super::log::reads::PendingRead;
 use super::log::truncation::Kept;
-use super::log::{PendingRead, SharedLog};
 use super::{Entry, Error};
 use crate::disk::Disk;
 

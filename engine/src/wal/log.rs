@@ -7,26 +7,24 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::commit::Atomicity;
-use super::driver::{Clock, Driver, Guard};
+use super::driver::{Clock, Driver};
 use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
 use crate::engine::MetaChange;
 use crate::opening::open_read_only;
 use crate::segment::frame::record_bytes;
-use crate::{Engine, Entry, Event, OnDamage, Report};
+use crate::{Engine, OnDamage, Report};
 
 mod checkpoints;
+pub(super) mod reads;
 pub(super) mod truncation;
 
 /// An append syncs first if more than this is queued, which bounds the memory of unsynced entries.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
-/// A read of several entries ends once their payloads reach this size.
-const READ_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) struct SharedLog<D: Disk> {
     driver: Driver<D>,
@@ -39,12 +37,6 @@ pub(crate) struct SharedLog<D: Disk> {
     limits: crate::Options,
     /// See [`Options::checkpoint_bytes`].
     checkpoint_bytes: u64,
-}
-
-/// A read that the engine has begun. Dropping it discards its result.
-pub(super) struct PendingRead<'a, D: Disk> {
-    driver: &'a Driver<D>,
-    id: u64,
 }
 
 impl<D: Disk> SharedLog<D> {
@@ -147,33 +139,6 @@ impl<D: Disk> SharedLog<D> {
         if index <= self.driver.durable() { Ok(()) } else { flushed }
     }
 
-    pub(crate) fn read(&self, index: u64) -> Result<Bytes, Error> {
-        self.make_durable(index)?;
-        let mut entries = self.read_entries(index..=index)?;
-        Ok(entries.swap_remove(0).payload)
-    }
-
-    /// Reads at least the first of the entries `indices`, which was durable unless a truncation has
-    /// removed it.
-    pub(super) fn read_entries(&self, indices: RangeInclusive<u64>) -> Result<Vec<Entry>, Error> {
-        let mut state = self.driver.lock();
-        if *indices.start() == 0 {
-            return Err(Error::Trimmed { first: state.engine.log_start().index + 1 });
-        }
-        let id = state.expect_read();
-        state.engine.read_entries(id, *indices.start(), *indices.end(), READ_BYTES_MAX);
-        take_entries(&self.driver, &mut state, id)
-    }
-
-    /// Like [`SharedLog::read_entries`], but the backend reads while this thread continues.
-    pub(super) fn read_ahead(&self, indices: RangeInclusive<u64>) -> PendingRead<'_, D> {
-        let mut state = self.driver.lock();
-        let id = state.expect_read();
-        state.engine.read_entries(id, *indices.start(), *indices.end(), READ_BYTES_MAX);
-        self.driver.turn(&mut state);
-        PendingRead { driver: &self.driver, id }
-    }
-
     pub(crate) fn metadata(&self) -> Vec<u8> {
         self.driver.lock().engine.private_value()
     }
@@ -259,45 +224,6 @@ impl<D: Disk> SharedLog<D> {
             _ => self.sync_upto(index),
         }
     }
-}
-
-impl<D: Disk> PendingRead<'_, D> {
-    pub(super) fn wait(self) -> Result<Vec<Entry>, Error> {
-        take_entries(self.driver, &mut self.driver.lock(), self.id)
-    }
-}
-
-impl<D: Disk> Drop for PendingRead<'_, D> {
-    fn drop(&mut self) {
-        self.driver.lock().reads.remove(&self.id);
-    }
-}
-
-/// Waits for the event of the read `id`.
-fn take_read<D: Disk>(
-    driver: &Driver<D>,
-    state: &mut Guard<'_, D>,
-    id: u64,
-) -> Result<Event, Error> {
-    let event = driver.run_until(state, Claim::Read, |state| state.reads.get_mut(&id)?.take());
-    state.reads.remove(&id);
-    event
-}
-
-/// Waits for the entries of the read `id`.
-fn take_entries<D: Disk>(
-    driver: &Driver<D>,
-    state: &mut Guard<'_, D>,
-    id: u64,
-) -> Result<Vec<Entry>, Error> {
-    let Event::Entries { result, .. } = take_read(driver, state, id)? else {
-        unreachable!("a read of entries returns entries")
-    };
-    // After a concurrent truncation, the read can find new entries that are not durable yet.
-    let (mut entries, last) = (result?, driver.durable());
-    let index = entries[0].index;
-    entries.truncate(entries.partition_point(|entry| entry.index <= last));
-    if entries.is_empty() { Err(Error::Beyond { index, last }) } else { Ok(entries) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The checkpoints of a [`SharedLog`], and the log start that follows from them.
 
-use super::{READ_BYTES_MAX, SharedLog, take_read};
+use super::SharedLog;
+use super::reads::{READ_BYTES_MAX, take_read};
 use crate::disk::Disk;
 use crate::disk::relay::Claim;
 use crate::wal::commit::TERM;

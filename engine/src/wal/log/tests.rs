@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
+use bytes::Bytes;
 use kit::wait::{self, Deadline};
 
 use super::*;
-use crate::Position;
 use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
 use crate::disk::{Class, Completion, FileId, Health, Op, Tag, Wake, relay};
@@ -18,6 +18,7 @@ use crate::fuzzing::IDENTITY;
 use crate::log::queue::AtomicBatch;
 use crate::wal::commit::{TERM, Taken};
 use crate::wal::cursor::Cursor;
+use crate::{Entry, Position};
 
 /// Two payloads of this size do not fit into one frame.
 const LARGE: usize = 200 << 10;

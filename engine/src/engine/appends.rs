@@ -1,0 +1,40 @@
+//! The engine's methods that change the log.
+
+use super::Engine;
+use crate::disk::Disk;
+use crate::log::queue::AtomicBatch;
+use crate::types::{Append, Position};
+
+impl<D: Disk> Engine<D> {
+    /// Queues a write. [`crate::Event::Durable`] reports writes as durable, in order.
+    ///
+    /// Requires:
+    /// - Entries are consecutive, and either extend the log or replace a suffix after the log
+    ///   start.
+    /// - Each payload is at most [`crate::Options::entry_bytes_max`] bytes.
+    /// - A reset refers to a durable checkpoint.
+    /// - Each repair is for a faulty entry that no earlier write replaces, and has that entry's
+    ///   term if the term is known.
+    pub fn append(&mut self, append: Append) {
+        self.append_with_batches(append, &[]);
+    }
+
+    /// Like [`Engine::append`], and writes each of the `batches` of its entries in one frame.
+    pub(crate) fn append_with_batches(&mut self, append: Append, batches: &[AtomicBatch]) {
+        if let Some(at) = append.reset {
+            let is_backed = self.retained.infos().iter().any(|info| info.at == at);
+            assert!(is_backed, "a reset to {at} requires a checkpoint there");
+        }
+        self.log.append(append, batches);
+    }
+
+    /// Queues the write with the number `write`, which removes the entries after `at`.
+    ///
+    /// Requires: `at` is before the last entry and not before the newest checkpoint, and the
+    /// [format version is raised](super::MetaChange::RaiseFormat).
+    pub(crate) fn truncate(&mut self, write: u64, at: Position) {
+        assert!(self.meta.may_have_tombstones());
+        assert!(self.retained.newest().is_none_or(|newest| newest.at.index <= at.index));
+        self.log.truncate(write, at);
+    }
+}
