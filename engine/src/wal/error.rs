@@ -3,16 +3,21 @@
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 
-use crate::disk::health::{LastShortage, Shortage};
+use crate::disk::health::Shortage;
 use crate::disk::open::OpenDiskError;
 use crate::format::RECORD_COUNT_MAX;
 use crate::keyring::KeyMismatch;
 use crate::{CheckpointError, EngineError, OpenError, ReadError};
 
-/// The cause of this process's latest [`Error::Full`]. Programs match that variant without fields,
-/// so it cannot carry its own.
-static SHORTAGE: LastShortage = LastShortage::new();
+/// The resources that the logs of this process have run out of, one bit each. Programs match
+/// [`Error::Full`] without fields, so that variant cannot carry its own cause. No bit is ever
+/// cleared, so the message of an error always includes its cause.
+static LACKED: AtomicU8 = AtomicU8::new(0);
+const SPACE: u8 = 1;
+const INODES: u8 = 2;
+const DESCRIPTORS: u8 = 4;
 
 /// Why a call of a [`Wal`](super::Wal) failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -29,8 +34,8 @@ pub enum Error {
     /// its open files, or the log has reached
     /// [`space_bytes_max`](super::Options::space_bytes_max). Nothing is lost.
     ///
-    /// The message names the resource that was short when a log of this process was last full.
-    #[error("{}", full_message())]
+    /// The message names every resource that a log of this process has run out of.
+    #[error("{}", full_message(LACKED.load(Ordering::Relaxed)))]
     Full,
     /// An I/O operation failed. After a failed write, the log has stopped, and entries that were
     /// not synced may or may not be durable. Open the log again to recover.
@@ -138,7 +143,12 @@ impl Error {
 
     /// The error of a full log. `shortage` is the exhausted resource; `None` means disk space.
     pub(super) fn full(shortage: Option<Shortage>) -> Error {
-        SHORTAGE.set(shortage);
+        let resource = match shortage {
+            None => SPACE,
+            Some(Shortage::Inodes) => INODES,
+            Some(Shortage::Descriptors) => DESCRIPTORS,
+        };
+        LACKED.fetch_or(resource, Ordering::Relaxed);
         Error::Full
     }
 
@@ -148,16 +158,27 @@ impl Error {
     }
 }
 
-fn full_message() -> &'static str {
-    match SHORTAGE.get() {
-        None => "the log is full; take a checkpoint and trim the log, or free disk space",
-        Some(Shortage::Inodes) => {
-            "the log is full, because the disk has no free inodes (`df -i`); take a checkpoint and \
-             trim the log, or delete other files"
-        }
-        Some(Shortage::Descriptors) => {
-            "the log is full, because its files have reached the limit on open files; take a \
-             checkpoint and trim the log, or raise the limit (`ulimit -n`)"
+fn full_message(lacked: u8) -> String {
+    const TRIM: &str = "take a checkpoint and trim the log";
+    match lacked {
+        0 | SPACE => format!("the log is full; {TRIM}, or free disk space"),
+        INODES => format!(
+            "the log is full, because the disk has no free inodes (`df -i`); {TRIM}, or delete \
+             other files"
+        ),
+        DESCRIPTORS => format!(
+            "the log is full, because the process has reached its limit on open files; {TRIM}, \
+             close other files, or raise the limit (`ulimit -n`)"
+        ),
+        _ => {
+            let limits = [
+                (SPACE, "the limit on space (`df`, `space_bytes_max`)"),
+                (INODES, "the limit on inodes (`df -i`)"),
+                (DESCRIPTORS, "the limit on open files (`ulimit -n`)"),
+            ];
+            let reached = limits.iter().filter(|(resource, _)| lacked & resource != 0);
+            let reached = reached.map(|(_, name)| *name).collect::<Vec<_>>().join(" and ");
+            format!("the log is full, and logs of this process have reached {reached}; {TRIM}")
         }
     }
 }

@@ -212,7 +212,8 @@ impl<D: Disk> SharedLog<D> {
         }
         state.engine.change_meta(change);
         self.driver.run_until(&mut state, Claim::Nothing, |state| {
-            let result = state.engine.meta_change_result().map(|result| Ok(result?));
+            // The only failure that leaves the engine running is the lack of a resource.
+            let result = state.engine.meta_change_result().map(|it| it.map_err(|_| state.full()));
             result.or_else(|| state.missing_files().map(Err))
         })?
     }

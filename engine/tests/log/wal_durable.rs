@@ -13,8 +13,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::wal_process::{assert_succeeds, fork};
 use crate::wal_support::{
-    BLOCK_BYTES, append_upto, checked_indices, child_dir, drain, io_counter, isolated, limited,
-    on_backends, on_default_backend, payload, run_child,
+    BLOCK_BYTES, append_upto, checked_indices, child_dir, drain, fill, io_counter, isolated,
+    limited, on_backends, on_default_backend, payload, run_child,
 };
 
 /// Longer than any delay of the log's background writes.
@@ -232,6 +232,33 @@ fn wait_for_a_future_entry_fails_only_if_earlier_entries_are_removed() {
         wal.reset(20, b"").unwrap();
         assert!(matches!(skipped.wait(), Err(Error::Trimmed { first: 21 })));
         assert!(matches!(later.wait(), Err(Error::Beyond { index: 21, last: 20 })));
+    });
+}
+
+/// Regression: the error advised to free disk space.
+#[test]
+fn lack_of_descriptors_is_named_by_every_call() {
+    isolated(|| {
+        on_default_backend(|dir, options| {
+            let (wal, limit) =
+                (Wal::open_with(dir, &options).unwrap(), getrlimit(Resource::Nofile));
+            append_upto(&wal, 5);
+            setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..limit }).unwrap();
+            let results = [wal.set_metadata("vote"), wal.truncate_after(4), wal.checkpoint(1, b"")];
+            setrlimit(Resource::Nofile, limit).unwrap();
+            let errors: Vec<Error> = results.into_iter().filter_map(Result::err).collect();
+            assert!(!errors.is_empty());
+            let assert_named = |error: &Error| {
+                let text = error.to_string();
+                assert!(text.contains("open files") && !text.contains("free disk space"), "{text}");
+            };
+            errors.iter().for_each(assert_named);
+
+            // The message is also right after another log has found its disk full.
+            let other_dir = kit::scratch::dir();
+            fill(&Wal::open_with(&other_dir, &limited(options, 6)).unwrap(), 8);
+            errors.iter().for_each(assert_named);
+        });
     });
 }
 
