@@ -61,12 +61,17 @@
 //! # Notifications
 //!
 //! A [`Durable`] reports that an entry is durable. A thread waits for it, and a task of any async
-//! runtime awaits it.
+//! runtime awaits it. With [`Wal::try_append`], such a task never blocks its executor.
 //!
 //! ```
 //! # use engine::{Wal, wal::Error};
 //! async fn write(wal: &Wal, payload: &[u8]) -> Result<u64, Error> {
-//!     let index = wal.append(payload)?;
+//!     let index = loop {
+//!         match wal.try_append([payload]) {
+//!             Err(Error::WouldBlock) => wal.start_sync().await?,
+//!             result => break *result?.end(),
+//!         }
+//!     };
 //!     wal.start_sync().await?;
 //!     Ok(index)
 //! }
@@ -90,9 +95,10 @@
 //!
 //! Threads that sync at the same time share one durable write (group commit). One of them makes the
 //! system call, and the others wait for it. A background thread allocates files, writes
-//! checkpoints and reads ahead, through io_uring where that is available.
+//! checkpoints and reads ahead, through io_uring where that is available. A second thread,
+//! which starts on demand, calls the wakers of async tasks.
 //!
-//! That thread blocks all signals except faults, and the log interrupts no other thread. A new log
+//! Both threads block all signals except faults, and the log interrupts no other thread. A new log
 //! takes 9 descriptors, and one more for each further file and checkpoint. In a forked process,
 //! blocking calls fail with [`Error::Io`], and dropping the log does nothing.
 //!
@@ -124,6 +130,7 @@ pub(crate) mod log;
 mod options;
 mod process;
 mod read_only;
+mod wakers;
 
 pub use self::durable::Durable;
 pub use self::error::Error;
@@ -233,6 +240,18 @@ impl Wal {
         payloads: impl AsRef<[P]>,
     ) -> Result<RangeInclusive<u64>, Error> {
         self.log.append_atomic(payloads.as_ref())
+    }
+
+    /// Like [`Wal::append_atomic`], but never blocks. Pass `[payload]` for a single entry.
+    ///
+    /// Where an append would block, the call appends nothing, starts a sync, and returns
+    /// [`Error::WouldBlock`]. Try again after [`Wal::start_sync`] has completed, which then also
+    /// waits for another thread's truncation or reset. See [Notifications](self#notifications).
+    pub fn try_append<P: AsRef<[u8]>>(
+        &self,
+        payloads: impl AsRef<[P]>,
+    ) -> Result<RangeInclusive<u64>, Error> {
+        self.log.try_append(payloads.as_ref())
     }
 
     /// Waits until every entry that any thread has appended so far is durable.
@@ -378,25 +397,13 @@ impl Drop for Wal {
         if self.log.check_process().is_err() {
             return;
         }
-        let (log, background) = (Arc::clone(&self.log), self.background.take());
-        let is_in_waker = background.as_ref().is_some_and(Background::is_current);
         // A panic may have left the log inconsistent, and the next open recovers as after a crash.
-        let is_intact = !thread::panicking();
-        let close = move || {
-            if is_intact {
-                drop(log.finish());
-            }
-            log.stop(Error::Closed);
-            drop(background);
-        };
-        if is_in_waker {
-            // A waker has dropped the task that owned the log. Closing needs the background thread.
-            if thread::Builder::new().spawn(close).is_err() {
-                self.log.stop(Error::Closed);
-            }
-        } else {
-            close();
+        if !thread::panicking() {
+            drop(self.log.finish());
         }
+        self.log.stop(Error::Closed);
+        drop(self.background.take());
+        self.log.close_wakers();
     }
 }
 

@@ -74,11 +74,6 @@ impl Background {
         Ok((Background { control, relay, thread, process: Process::current() }, disk))
     }
 
-    /// Whether the caller runs on the thread itself, as a waker does.
-    pub(super) fn is_current(&self) -> bool {
-        self.thread.as_ref().is_some_and(|it| it.thread().id() == thread::current().id())
-    }
-
     /// Makes the thread turn the engine of `log` from now on.
     pub(super) fn drive(&self, log: &Arc<SharedLog<RelayedDisk>>) {
         self.control.log.get_or_init(|| Arc::clone(log));
@@ -93,10 +88,8 @@ impl Drop for Background {
         }
         self.control.is_stopping.store(true, Ordering::Release);
         self.relay.wake_backend();
-        if !self.is_current() {
-            // A thread that panicked has already printed its message.
-            drop(self.thread.take().map(JoinHandle::join));
-        }
+        // A thread that panicked has already printed its message.
+        drop(self.thread.take().map(JoinHandle::join));
     }
 }
 

@@ -20,6 +20,7 @@ use bytes::BytesMut;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Error;
+use super::durable::{Durable, Role, Waiters};
 use crate::log::queue::AtomicBatch;
 use crate::segment::frame::record_bytes;
 use crate::{Entry, Options};
@@ -34,6 +35,7 @@ type Flush = OnceLock<Result<(), Error>>;
 pub(super) struct GroupCommit {
     queue: Mutex<Queue>,
     resumed: Condvar,
+    waiters: Arc<Waiters>,
     /// Whether a flush of the queued entries was requested. Changed only under the queue's lock.
     is_requested: AtomicBool,
     /// A flush starts beside others if this many bytes are queued, and fewer than `running_max`
@@ -69,6 +71,13 @@ pub(super) enum Atomicity {
     PerBatch,
 }
 
+/// What an append does if the queue is full or paused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum WhenBusy {
+    Wait,
+    Fail,
+}
+
 /// The entries of one flush.
 pub(super) struct Taken {
     pub(super) entries: Vec<Entry>,
@@ -87,10 +96,11 @@ pub(super) struct Leader<'a> {
 
 impl GroupCommit {
     /// Creates an empty queue for a log that ends at entry `last`.
-    pub(super) fn after(last: u64, options: &Options) -> GroupCommit {
+    pub(super) fn after(last: u64, options: &Options, waiters: Arc<Waiters>) -> GroupCommit {
         GroupCommit {
             queue: Mutex::new(Queue { last, ..Queue::default() }),
             resumed: Condvar::new(),
+            waiters,
             is_requested: AtomicBool::new(false),
             further_bytes: options.further_frame_bytes,
             running_max: options.inflight_frames_max,
@@ -102,13 +112,24 @@ impl GroupCommit {
     }
 
     /// Queues entries and returns their indices, unless more than `bytes_max` are queued already.
+    ///
+    /// If the call fails because of a pause, later requests complete only after that pause. A caller
+    /// that retries after each request would otherwise spin.
     pub(super) fn push(
         &self,
         payloads: &[impl AsRef<[u8]>],
         atomicity: Atomicity,
         bytes_max: usize,
+        when_busy: WhenBusy,
     ) -> Option<RangeInclusive<u64>> {
-        let mut queue = self.lock_unpaused();
+        let mut queue = match when_busy {
+            WhenBusy::Wait => self.lock_unpaused(),
+            WhenBusy::Fail => self.queue.lock(),
+        };
+        if queue.is_paused {
+            self.waiters.hold();
+            return None;
+        }
         let Queue { entries, batches, bytes, arena, last, .. } = &mut *queue;
         if *bytes > bytes_max {
             return None;
@@ -138,15 +159,16 @@ impl GroupCommit {
         Some(first..=*last)
     }
 
-    /// Requests a flush. `register` gets the index of the last entry, which no truncation changes
-    /// during that call. Also returns whether the request needs a turn of the engine.
-    pub(super) fn request<T>(&self, register: impl FnOnce(u64) -> T) -> (T, bool) {
+    /// Requests a flush, and returns its notification. Also returns whether the request needs a turn
+    /// of the engine.
+    pub(super) fn request(&self) -> (Durable, bool) {
         let mut queue = self.queue.lock();
-        let registered = register(queue.last);
+        // The queue's lock keeps a truncation from changing the last index before it is registered.
+        let durable = self.waiters.register(queue.last, Role::Writer);
         let is_first = !self.is_requested.swap(true, Ordering::Relaxed);
         let has_grown = !queue.is_request_large && queue.bytes >= self.further_bytes;
         queue.is_request_large |= has_grown;
-        (registered, is_first || has_grown)
+        (durable, is_first || has_grown)
     }
 
     /// Takes the queued entries if a flush was requested, and may start beside `running` writes.
@@ -251,7 +273,9 @@ impl Pause<'_> {
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        self.0.queue.lock().is_paused = false;
+        let mut queue = self.0.queue.lock();
+        queue.is_paused = false;
+        self.0.waiters.release();
         self.0.resumed.notify_all();
     }
 }

@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -19,6 +18,7 @@ use super::Error;
 use super::commit::{GroupCommit, Pause, Taken};
 use super::durable::{Durable, Role, Waiters};
 use super::process::Process;
+use super::wakers::Wakers;
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
 use crate::{Append, Engine, Event, Options};
@@ -36,13 +36,16 @@ pub(super) struct Driver<D: Disk> {
     state: Mutex<State<D>>,
     turned: Condvar,
     waiters: Arc<Waiters>,
+    pub(super) wakers: Arc<Wakers>,
     /// `None` if there is no background thread: on a simulated disk, and in a read-only log.
     relay: Option<Arc<Relay>>,
     process: Process,
     clock: Clock,
     /// The index of the last durable entry.
     durable: AtomicU64,
-    /// Whether the log is full or has stopped.
+    /// The [refusal](State::refusal) of the last turn, for callers that must not wait for `state`.
+    refusal: Mutex<Option<Error>>,
+    /// Whether `refusal` is set.
     is_refusing: AtomicBool,
 }
 
@@ -59,8 +62,6 @@ pub(super) struct State<D: Disk> {
     last_read_id: u64,
     last_write: u64,
     durable_write: u64,
-    /// The wakers to call once the mutex is released.
-    woken: Vec<Waker>,
     events: Vec<Event>,
     failure: Option<Error>,
     /// When the background thread turns the engine next.
@@ -128,20 +129,23 @@ impl<D: Disk> Driver<D> {
             last_read_id: 0,
             last_write: 0,
             durable_write: 0,
-            woken: Vec::new(),
             events: Vec::new(),
             failure: None,
             alarm_us: 0,
         };
+        let wakers = Wakers::new(relay.clone());
+        let waiters = Waiters::new(durable, Arc::clone(&wakers));
         Driver {
-            commit: GroupCommit::after(durable, options),
+            commit: GroupCommit::after(durable, options, Arc::clone(&waiters)),
             state: Mutex::new(state),
             turned: Condvar::new(),
-            waiters: Waiters::new(durable),
+            waiters,
+            wakers,
             relay,
             process: Process::current(),
             clock,
             durable: AtomicU64::new(durable),
+            refusal: Mutex::new(None),
             is_refusing: AtomicBool::new(false),
         }
     }
@@ -173,12 +177,19 @@ impl<D: Disk> Driver<D> {
         state.refusal().map_or(Ok(()), Err)
     }
 
+    /// Like [`Driver::check_appendable`], but answers from the last turn, and leaves the next turn
+    /// to the background thread.
+    pub(super) fn check_appendable_now(&self) -> Result<(), Error> {
+        let is_refusing = self.is_refusing.load(Ordering::Relaxed);
+        let refusal = is_refusing.then(|| self.refusal.lock().clone()).flatten();
+        refusal.map_or(Ok(()), Err).inspect_err(|_| self.wake_background())
+    }
+
     /// Makes the background thread sync the queued entries.
     pub(super) fn start_sync(&self) -> Durable {
-        let register = |last| self.waiters.register(last, Role::Writer);
-        let (durable, needs_turn) = self.commit.request(register);
-        if let Some(relay) = self.relay.as_ref().filter(|_| needs_turn) {
-            relay.wake_backend();
+        let (durable, needs_turn) = self.commit.request();
+        if needs_turn {
+            self.wake_background();
         }
         durable
     }
@@ -198,8 +209,8 @@ impl<D: Disk> Driver<D> {
     ) {
         pause.continue_after(last, || {
             // Only a full log truncates entries without syncing them first.
-            self.waiters.fail_writers(kept, &Error::Full, &mut state.woken);
-            self.waiters.fail_removed(kept, last, &mut state.woken);
+            self.waiters.fail_writers(kept, &Error::Full);
+            self.waiters.fail_removed(kept, last);
             self.publish_durable(state);
         });
     }
@@ -221,17 +232,12 @@ impl<D: Disk> Driver<D> {
     ) -> Result<T, Error> {
         self.check_process()?;
         loop {
-            let mut claimed = if let Some(relay) = &self.relay {
-                relay.claiming(claim, || self.turn_engine(state)).map(|call| (relay, call))
+            let claimed = if let Some(relay) = &self.relay {
+                relay.claiming(claim, || self.turn(state)).map(|call| (relay, call))
             } else {
-                self.turn_engine(state);
+                self.turn(state);
                 None
             };
-            // A waker runs the application's code, which must not delay or lose a write.
-            if let Some((relay, call)) = claimed.take_if(|_| !state.woken.is_empty()) {
-                relay.pass_on(call);
-            }
-            wake(state);
             let result = state.failure.clone().map(Err).or_else(|| outcome(state).map(Ok));
             match (result, claimed) {
                 (Some(result), claimed) => {
@@ -246,33 +252,33 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    /// Turns the engine once, and leaves its I/O to the backend.
-    pub(super) fn turn(&self, state: &mut Guard<'_, D>) {
-        self.turn_engine(state);
-        wake(state);
-    }
-
     /// Turns the engine for the background thread, and returns the time until its next turn.
     pub(super) fn turn_in_background(&self) -> Duration {
         let mut state = self.lock();
         state.alarm_us = 0;
         self.turn(&mut state);
+        let now_us = (self.clock)();
+        let check_us = self.wakers.supervise(now_us);
         if state.failure.is_some() {
-            return Duration::MAX;
+            return check_us.map_or(Duration::MAX, |check_us| self.until(check_us));
         }
-        let active_us = (state.engine.in_flight() > 0).then(|| (self.clock)() + ACTIVE_US);
-        let dues = state.engine.next_due_us().into_iter().chain(active_us);
+        let active_us = (state.engine.in_flight() > 0).then_some(now_us + ACTIVE_US);
+        let dues = state.engine.next_due_us().into_iter().chain(active_us).chain(check_us);
         state.alarm_us = dues.min().unwrap_or(u64::MAX);
         self.until(state.alarm_us)
     }
 
     /// Stops the log, and fails all waiting threads and notifications with `error`.
     pub(super) fn stop(&self, state: &mut Guard<'_, D>, error: Error) {
-        let State { failure, woken, .. } = &mut **state;
-        self.waiters.end(failure.get_or_insert(error), woken);
-        self.is_refusing.store(true, Ordering::Relaxed);
+        state.failure.get_or_insert(error);
+        self.publish_refusal(state);
         self.turned.notify_all();
-        wake(state);
+    }
+
+    fn wake_background(&self) {
+        if let Some(relay) = &self.relay {
+            relay.wake_backend();
+        }
     }
 
     /// Waits until the engine may have something to do.
@@ -287,7 +293,8 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    fn turn_engine(&self, state: &mut State<D>) {
+    /// Turns the engine once. Unless the caller claims an operation, the backend runs it.
+    pub(super) fn turn(&self, state: &mut State<D>) {
         self.handle_events(state);
         // Take entries only if the engine can write them at once. Otherwise they would pile up in
         // the engine, and escape the size limit of the commit queue.
@@ -298,15 +305,7 @@ impl<D: Disk> Driver<D> {
             state.append(taken);
             self.handle_events(state);
         }
-        if let Some(error) = &state.failure {
-            self.waiters.end(error, &mut state.woken);
-        } else if let Some(error) = state.obstacle() {
-            // Cancel the request before failing the writers, so that a concurrent request either
-            // fails here or causes another turn.
-            self.commit.cancel_request();
-            self.waiters.fail_writers(0, &error, &mut state.woken);
-        }
-        self.is_refusing.store(state.refusal().is_some(), Ordering::Relaxed);
+        self.publish_refusal(state);
         self.turned.notify_all();
         if let (Some(relay), Some(due_us)) = (&self.relay, state.engine.next_due_us())
             && due_us < state.alarm_us
@@ -348,23 +347,33 @@ impl<D: Disk> Driver<D> {
         }
     }
 
+    /// Tells appends why the log refuses entries, and fails the notifications that cannot succeed.
+    fn publish_refusal(&self, state: &State<D>) {
+        let refusal = state.refusal();
+        if self.is_refusing.load(Ordering::Relaxed) || refusal.is_some() {
+            let mut published = self.refusal.lock();
+            self.is_refusing.store(refusal.is_some(), Ordering::Relaxed);
+            *published = refusal;
+        }
+        if let Some(error) = &state.failure {
+            self.waiters.end(error);
+        } else if let Some(error) = state.obstacle() {
+            // Cancel the request before failing the writers, so that a concurrent request either
+            // fails here or causes another turn.
+            self.commit.cancel_request();
+            self.waiters.fail_writers(0, &error);
+        }
+    }
+
     fn publish_durable(&self, state: &mut State<D>) {
         let durable = state.engine.durable_index_kept();
         state.engine.forget_locations_upto(durable);
         if self.durable.swap(durable, Ordering::Release) != durable {
-            self.waiters.set_durable(durable, &mut state.woken);
+            self.waiters.set_durable(durable);
         }
     }
 
     fn until(&self, due_us: u64) -> Duration {
         Duration::from_micros(due_us.saturating_sub((self.clock)()))
-    }
-}
-
-/// Calls the wakers of the completed notifications, without the mutex.
-fn wake<D: Disk>(state: &mut Guard<'_, D>) {
-    let woken = std::mem::take(&mut state.woken);
-    if !woken.is_empty() {
-        MutexGuard::unlocked(state, || woken.into_iter().for_each(Waker::wake));
     }
 }

@@ -3,25 +3,30 @@
 //! Invariants:
 //! - A notification is registered when it is created, so its result does not depend on when it is
 //!   polled, or on a truncation in between.
-//! - No waker is called or dropped under a lock, because it may run the application's code.
+//! - A waker is the application's code. Only [`Wakers`] calls one, and none is cloned or dropped
+//!   under a lock.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 use super::Error;
 use super::process::Process;
+use super::wakers::Wakers;
 
 /// A notification that an entry is durable, from [`Wal::start_sync`](super::Wal::start_sync) or
 /// [`Wal::when_durable`](super::Wal::when_durable).
 ///
 /// A thread [waits](Durable::wait) for it, and an async task awaits it. It does not keep the log
 /// open. Dropping it cancels nothing but the notification.
+///
+/// Wakers run on a separate thread, which the first of them starts. A waker may therefore use and
+/// close the log. If it panics or blocks, the log continues and the other wakers are still called.
 #[must_use = "an entry is not known to be durable until this completes"]
 pub struct Durable {
     waiters: Arc<Waiters>,
@@ -48,6 +53,7 @@ pub(super) enum Role {
 /// The notifications of one log.
 pub(super) struct Waiters {
     state: Mutex<State>,
+    wakers: Arc<Wakers>,
     process: Process,
 }
 
@@ -55,11 +61,20 @@ pub(super) struct Waiters {
 struct State {
     durable: u64,
     count: u64,
-    /// A key that is neither here nor in `failed` has succeeded.
-    waiting: BTreeMap<Key, (Role, Option<Waker>)>,
+    /// A key that is in none of the maps has succeeded.
+    waiting: BTreeMap<Key, (Role, Option<Listener>)>,
     failed: BTreeMap<Key, Error>,
+    /// The writers that also wait for [`Waiters::release`]. `None` unless writers are held.
+    held: Option<BTreeMap<Key, Option<Listener>>>,
     /// Why no more entries will become durable.
     end: Option<Error>,
+}
+
+/// The recipient of a notification.
+#[derive(Clone)]
+enum Listener {
+    Thread(Arc<Bell>),
+    Task(Waker),
 }
 
 /// Wakes a blocked thread. Parking that thread could consume an `unpark` of the application.
@@ -85,23 +100,23 @@ impl Durable {
             return Some(Err(error));
         }
         let bell = Arc::new(Bell::default());
-        let waker = Waker::from(Arc::clone(&bell));
-        self.check(&waker).or_else(|| {
+        let listener = Listener::Thread(Arc::clone(&bell));
+        self.check(listener.clone()).or_else(|| {
             bell.rung.wait_while_for(&mut bell.has_rung.lock(), |has_rung| !*has_rung, timeout);
-            self.check(&waker)
+            self.check(listener)
         })
     }
 
-    /// Returns the result, or else makes `waker` the one that announces it.
-    fn check(&mut self, waker: &Waker) -> Option<Result<(), Error>> {
+    /// Returns the result, or else makes `listener` its recipient.
+    fn check(&mut self, listener: Listener) -> Option<Result<(), Error>> {
         let key = match &self.progress {
             Progress::Registered(key) => *key,
             Progress::Complete(result) => return Some(result.clone()),
         };
-        let mut waker = Some(waker.clone());
+        let mut listener = Some(listener);
         let mut state = self.waiters.state.lock();
-        if let Some((_, registered)) = state.waiting.get_mut(&key) {
-            std::mem::swap(registered, &mut waker);
+        if let Some(registered) = state.listener(key) {
+            std::mem::swap(registered, &mut listener);
             return None;
         }
         let result = state.failed.remove(&key).map_or(Ok(()), Err);
@@ -114,7 +129,7 @@ impl Future for Durable {
     type Output = Result<(), Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.check(context.waker()).map_or(Poll::Pending, Poll::Ready)
+        self.check(Listener::Task(context.waker().clone())).map_or(Poll::Pending, Poll::Ready)
     }
 }
 
@@ -122,7 +137,8 @@ impl Drop for Durable {
     fn drop(&mut self) {
         if let Progress::Registered(key) = &self.progress {
             let mut state = self.waiters.state.lock();
-            let removed = (state.waiting.remove(key), state.failed.remove(key));
+            let held = state.held.as_mut().and_then(|held| held.remove(key));
+            let removed = (held, state.waiting.remove(key), state.failed.remove(key));
             drop(state);
             drop(removed);
         }
@@ -136,44 +152,35 @@ impl fmt::Debug for Durable {
 }
 
 impl Waiters {
-    pub(super) fn new(durable: u64) -> Arc<Waiters> {
+    pub(super) fn new(durable: u64, wakers: Arc<Wakers>) -> Arc<Waiters> {
         let state = Mutex::new(State { durable, ..State::default() });
-        Arc::new(Waiters { state, process: Process::current() })
+        Arc::new(Waiters { state, wakers, process: Process::current() })
     }
 
     pub(super) fn register(self: &Arc<Self>, index: u64, role: Role) -> Durable {
-        let mut state = self.state.lock();
-        let progress = if index <= state.durable {
-            Progress::Complete(Ok(()))
-        } else if let Some(error) = &state.end {
-            Progress::Complete(Err(error.clone()))
-        } else {
-            state.count += 1;
-            let key = (index, state.count);
-            state.waiting.insert(key, (role, None));
-            Progress::Registered(key)
-        };
+        let progress = self.state.lock().register(index, role);
         Durable { waiters: Arc::clone(self), progress }
     }
 
-    /// Sets the durable index, which a truncation lowers. Adds the wakers to call to `woken`.
-    pub(super) fn set_durable(&self, durable: u64, woken: &mut Vec<Waker>) {
-        let mut state = self.state.lock();
-        state.durable = durable;
-        while let Some(first) = state.waiting.first_entry().filter(|it| it.key().0 <= durable) {
-            woken.extend(first.remove().1);
-        }
+    /// Sets the durable index, which a truncation lowers.
+    pub(super) fn set_durable(&self, durable: u64) {
+        self.notify(|state, due| {
+            state.durable = durable;
+            while let Some(first) = state.waiting.first_entry().filter(|it| it.key().0 <= durable) {
+                due.extend(first.remove().1);
+            }
+        });
     }
 
     /// Fails the writers that wait for an entry after `last`.
-    pub(super) fn fail_writers(&self, last: u64, error: &Error, woken: &mut Vec<Waker>) {
+    pub(super) fn fail_writers(&self, last: u64, error: &Error) {
         let is_failed = |index, role| index > last && role == Role::Writer;
-        self.state.lock().fail(is_failed, |_| error.clone(), woken);
+        self.notify(|state, due| state.fail(is_failed, |_| error.clone(), due));
     }
 
     /// Fails the waiters for indices after `kept`, which a truncation or a reset has invalidated.
     /// The log now ends at `last`, which is beyond `kept` after a reset.
-    pub(super) fn fail_removed(&self, kept: u64, last: u64, woken: &mut Vec<Waker>) {
+    pub(super) fn fail_removed(&self, kept: u64, last: u64) {
         let error = |index| {
             if index > last {
                 Error::Beyond { index, last }
@@ -181,33 +188,91 @@ impl Waiters {
                 Error::Trimmed { first: last + 1 }
             }
         };
-        self.state.lock().fail(|index, _| index > kept, error, woken);
+        self.notify(|state, due| state.fail(|index, _| index > kept, error, due));
     }
 
     /// Fails all current and future waiters. The first error stays.
-    pub(super) fn end(&self, error: &Error, woken: &mut Vec<Waker>) {
-        let mut state = self.state.lock();
-        state.end.get_or_insert_with(|| error.clone());
-        state.fail(|_, _| true, |_| error.clone(), woken);
+    pub(super) fn end(&self, error: &Error) {
+        self.notify(|state, due| {
+            state.end.get_or_insert_with(|| error.clone());
+            state.fail(|_, _| true, |_| error.clone(), due);
+        });
     }
-}
 
-impl State {
-    fn fail(
-        &mut self,
-        is_failed: impl Fn(u64, Role) -> bool,
-        error: impl Fn(u64) -> Error,
-        woken: &mut Vec<Waker>,
-    ) {
-        for (key, (_, waker)) in self.waiting.extract_if(.., |key, it| is_failed(key.0, it.0)) {
-            self.failed.insert(key, error(key.0));
-            woken.extend(waker);
+    /// Withholds the results of the writers that register from now on, until [`Waiters::release`].
+    pub(super) fn hold(&self) {
+        self.state.lock().held.get_or_insert_default();
+    }
+
+    pub(super) fn release(&self) {
+        self.notify(|state, due| {
+            for (key, listener) in state.held.take().unwrap_or_default() {
+                match state.listener(key) {
+                    Some(registered) => *registered = listener,
+                    None => due.extend(listener),
+                }
+            }
+        });
+    }
+
+    /// Applies `change`, and notifies the listeners that it has collected.
+    fn notify(&self, change: impl FnOnce(&mut State, &mut Vec<Listener>)) {
+        let mut due = Vec::new();
+        change(&mut self.state.lock(), &mut due);
+        let ring = |listener| match listener {
+            Listener::Thread(bell) => {
+                bell.ring();
+                None
+            }
+            Listener::Task(waker) => Some(waker),
+        };
+        let wakers: Vec<Waker> = due.into_iter().filter_map(ring).collect();
+        if !wakers.is_empty() {
+            self.wakers.queue(wakers);
         }
     }
 }
 
-impl Wake for Bell {
-    fn wake(self: Arc<Self>) {
+impl State {
+    fn register(&mut self, index: u64, role: Role) -> Progress {
+        let is_pending = index > self.durable;
+        if let Some(error) = &self.end {
+            return Progress::Complete(if is_pending { Err(error.clone()) } else { Ok(()) });
+        }
+        self.count += 1;
+        let key = (index, self.count);
+        if let Some(held) = self.held.as_mut().filter(|_| role == Role::Writer) {
+            held.insert(key, None);
+        } else if !is_pending {
+            return Progress::Complete(Ok(()));
+        }
+        if is_pending {
+            self.waiting.insert(key, (role, None));
+        }
+        Progress::Registered(key)
+    }
+
+    /// Returns the place for the listener of `key`, or `None` if its result is available.
+    fn listener(&mut self, key: Key) -> Option<&mut Option<Listener>> {
+        let held = self.held.as_mut().and_then(|held| held.get_mut(&key));
+        held.or_else(|| self.waiting.get_mut(&key).map(|(_, listener)| listener))
+    }
+
+    fn fail(
+        &mut self,
+        is_failed: impl Fn(u64, Role) -> bool,
+        error: impl Fn(u64) -> Error,
+        due: &mut Vec<Listener>,
+    ) {
+        for (key, (_, listener)) in self.waiting.extract_if(.., |key, it| is_failed(key.0, it.0)) {
+            self.failed.insert(key, error(key.0));
+            due.extend(listener);
+        }
+    }
+}
+
+impl Bell {
+    fn ring(&self) {
         *self.has_rung.lock() = true;
         self.rung.notify_one();
     }
@@ -223,31 +288,43 @@ mod tests {
 
     #[test]
     fn result_is_fixed_before_the_notification_is_polled() {
-        let (waiters, woken) = (Waiters::new(1), &mut Vec::new());
+        let waiters = Waiters::new(1, Wakers::new(None));
         let mut all = [1, 2, 3].map(|index| waiters.register(index, Role::Writer));
-        waiters.set_durable(2, woken);
-        waiters.set_durable(0, woken);
-        waiters.fail_writers(0, &Error::Full, woken);
-        waiters.set_durable(3, woken);
+        waiters.set_durable(2);
+        waiters.set_durable(0);
+        waiters.fail_writers(0, &Error::Full);
+        waiters.set_durable(3);
         assert_eq!(all.each_mut().map(result_of), [Some(true), Some(true), Some(false)]);
     }
 
     #[test]
     fn reader_outlasts_a_full_log_but_not_its_end() {
-        let (waiters, woken) = (Waiters::new(0), &mut Vec::new());
+        let waiters = Waiters::new(0, Wakers::new(None));
         let mut reader = waiters.register(1, Role::Reader);
-        waiters.fail_writers(0, &Error::Full, woken);
+        waiters.fail_writers(0, &Error::Full);
         assert_eq!(result_of(&mut reader), None);
-        waiters.end(&Error::Closed, woken);
-        assert_eq!((woken.len(), result_of(&mut reader)), (1, Some(false)));
+        waiters.end(&Error::Closed);
+        assert_eq!(result_of(&mut reader), Some(false));
         assert!(matches!(waiters.register(1, Role::Reader).wait(), Err(Error::Closed)));
     }
 
     #[test]
+    fn held_writer_needs_both_its_entry_and_the_release() {
+        let waiters = Waiters::new(1, Wakers::new(None));
+        waiters.hold();
+        let mut all = [1, 2, 3].map(|index| waiters.register(index, Role::Writer));
+        waiters.set_durable(2);
+        assert_eq!(all.each_mut().map(result_of), [None; 3]);
+        assert_eq!(result_of(&mut waiters.register(2, Role::Reader)), Some(true));
+        waiters.release();
+        assert_eq!(all.each_mut().map(result_of), [Some(true), Some(true), None]);
+    }
+
+    #[test]
     fn dropped_notifications_leave_nothing_behind() {
-        let waiters = Waiters::new(0);
+        let waiters = Waiters::new(0, Wakers::new(None));
         let all = [Role::Reader, Role::Writer].map(|role| waiters.register(1, role));
-        waiters.fail_writers(0, &Error::Full, &mut Vec::new());
+        waiters.fail_writers(0, &Error::Full);
         drop(all);
         let state = waiters.state.lock();
         assert!(state.waiting.is_empty() && state.failed.is_empty());

@@ -134,6 +134,10 @@ pub enum Error {
     /// The log was closed before the awaited entry became durable.
     #[error("the log was closed before the entry became durable")]
     Closed,
+    /// [`try_append`](super::Wal::try_append) would have to wait for a sync, a truncation or a
+    /// reset. Nothing was appended.
+    #[error("the append would block; try again after `start_sync` has completed")]
+    WouldBlock,
 }
 
 impl Error {

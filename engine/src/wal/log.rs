@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::commit::Atomicity;
+use super::commit::{Atomicity, WhenBusy};
 use super::driver::{Clock, Driver};
 use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
 use crate::disk::Disk;
@@ -97,20 +97,21 @@ impl<D: Disk> SharedLog<D> {
         &self,
         payloads: &[impl AsRef<[u8]>],
     ) -> Result<RangeInclusive<u64>, Error> {
-        self.push(payloads, Atomicity::PerEntry)
+        self.push(payloads, Atomicity::PerEntry, WhenBusy::Wait)
     }
 
     pub(crate) fn append_atomic(
         &self,
         payloads: &[impl AsRef<[u8]>],
     ) -> Result<RangeInclusive<u64>, Error> {
-        let sizes = payloads.iter().map(|it| record_bytes(it.as_ref().len()));
-        let (entries, bytes) = (payloads.len(), sizes.fold(0, usize::saturating_add));
-        if !self.limits.fits_frame(entries, bytes) {
-            let bytes_max = self.limits.body_bytes_max();
-            return Err(Error::BatchTooLarge { entries, bytes, bytes_max });
-        }
-        self.push(payloads, Atomicity::PerBatch)
+        self.push(payloads, Atomicity::PerBatch, WhenBusy::Wait)
+    }
+
+    pub(crate) fn try_append(
+        &self,
+        payloads: &[impl AsRef<[u8]>],
+    ) -> Result<RangeInclusive<u64>, Error> {
+        self.push(payloads, Atomicity::PerBatch, WhenBusy::Fail)
     }
 
     pub(crate) fn start_sync(&self) -> Durable {
@@ -179,6 +180,11 @@ impl<D: Disk> SharedLog<D> {
         self.driver.stop(&mut self.driver.lock(), error);
     }
 
+    /// See [`Wakers::close`](super::wakers::Wakers::close).
+    pub(super) fn close_wakers(&self) {
+        self.driver.wakers.close();
+    }
+
     /// See [`Driver::check_process`].
     pub(super) fn check_process(&self) -> Result<(), Error> {
         self.driver.check_process()
@@ -188,20 +194,43 @@ impl<D: Disk> SharedLog<D> {
         &self,
         payloads: &[impl AsRef<[u8]>],
         atomicity: Atomicity,
+        when_busy: WhenBusy,
     ) -> Result<RangeInclusive<u64>, Error> {
-        let (mut sizes, bytes_max) =
-            (payloads.iter().map(|it| it.as_ref().len()), self.limits.entry_bytes_max());
-        if let Some(bytes) = sizes.find(|bytes| *bytes > bytes_max) {
-            return Err(Error::TooLarge { bytes, bytes_max });
-        }
+        self.check_sizes(payloads, atomicity)?;
+        // The queue must fit into the file that is reserved for a full disk.
+        let bytes_max = QUEUED_BYTES_MAX.min(self.limits.entry_bytes_max());
         loop {
-            self.driver.check_appendable()?;
-            // The queue must fit into the file that is reserved for a full disk.
-            match self.driver.commit.push(payloads, atomicity, QUEUED_BYTES_MAX.min(bytes_max)) {
-                Some(indices) => return Ok(indices),
-                None => self.sync()?,
+            match when_busy {
+                WhenBusy::Wait => self.driver.check_appendable()?,
+                WhenBusy::Fail => self.driver.check_appendable_now()?,
+            }
+            match (self.driver.commit.push(payloads, atomicity, bytes_max, when_busy), when_busy) {
+                (Some(indices), _) => return Ok(indices),
+                (None, WhenBusy::Wait) => self.sync()?,
+                (None, WhenBusy::Fail) => {
+                    drop(self.start_sync());
+                    return Err(Error::WouldBlock);
+                }
             }
         }
+    }
+
+    fn check_sizes(
+        &self,
+        payloads: &[impl AsRef<[u8]>],
+        atomicity: Atomicity,
+    ) -> Result<(), Error> {
+        let mut sizes = payloads.iter().map(|it| it.as_ref().len());
+        if atomicity == Atomicity::PerBatch {
+            let bytes = sizes.clone().map(record_bytes).fold(0, usize::saturating_add);
+            let (entries, bytes_max) = (payloads.len(), self.limits.body_bytes_max());
+            if !self.limits.fits_frame(entries, bytes) {
+                return Err(Error::BatchTooLarge { entries, bytes, bytes_max });
+            }
+        }
+        let bytes_max = self.limits.entry_bytes_max();
+        let too_large = sizes.find(|bytes| *bytes > bytes_max);
+        too_large.map_or(Ok(()), |bytes| Err(Error::TooLarge { bytes, bytes_max }))
     }
 
     fn change_meta(&self, change: MetaChange) -> Result<(), Error> {

@@ -1,12 +1,9 @@
 //! Checks the background thread and the release of resources, on a real disk.
 
-use std::pin::Pin;
-use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 use std::{fs, thread};
 
 use kit::wait::{self, Deadline};
-use parking_lot::Mutex;
 
 use super::*;
 use crate::disk::open::open_disk;
@@ -77,29 +74,4 @@ fn deleted_checkpoints_and_closed_logs_keep_no_file_open() {
     let log = Arc::downgrade(&wal.log);
     wal.close().unwrap();
     assert_eq!((log.strong_count(), open_files()), (0, Vec::new()));
-}
-
-/// Regression: an executor that had shut down dropped its task in the waker, and the background
-/// thread waited for itself.
-#[test]
-fn log_that_a_waker_drops_is_closed() {
-    struct Owner(Mutex<Option<Wal>>);
-    impl Wake for Owner {
-        fn wake(self: Arc<Self>) {
-            let wal = self.0.lock().take().unwrap();
-            wal.append("unsynced").unwrap();
-        }
-    }
-    let (dir, _deadline) = (kit::scratch::dir(), Deadline::start());
-    let owner = Arc::new(Owner(Mutex::new(Some(Wal::open_with(&dir, &small()).unwrap()))));
-    let guard = owner.0.lock();
-    let wal = guard.as_ref().unwrap();
-    let (mut first, never) = (wal.when_durable(1), wal.when_durable(9));
-    let waker = Waker::from(Arc::clone(&owner));
-    assert!(Pin::new(&mut first).poll(&mut Context::from_waker(&waker)).is_pending());
-    wal.append("entry").unwrap();
-    drop((wal.start_sync(), guard));
-    assert!(matches!(never.wait(), Err(Error::Closed)));
-    let reopened = wait::until_some("the log is free", || Wal::open_with(&dir, &small()).ok());
-    assert_eq!(reopened.last_index(), 2);
 }

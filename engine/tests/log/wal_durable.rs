@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Barrier, Mutex, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::Duration;
@@ -28,6 +28,38 @@ impl Wake for Task {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Release);
     }
+}
+
+impl Task {
+    fn await_wakeup(&self) {
+        kit::wait::until("the task is woken", || self.0.load(Ordering::Acquire));
+    }
+}
+
+/// A waker that calls a function once.
+struct Callback<F>(Mutex<Option<F>>);
+
+impl<F: FnOnce()> Wake for Callback<F> {
+    fn wake(self: Arc<Self>) {
+        let call = self.0.lock().unwrap().take().unwrap();
+        call();
+    }
+}
+
+fn call_when_durable(wal: &Wal, index: u64, call: impl FnOnce() + Send + 'static) -> Durable {
+    let mut durable = wal.when_durable(index);
+    assert!(poll(&mut durable, &Arc::new(Callback(Mutex::new(Some(call))))).is_pending());
+    durable
+}
+
+/// Appends entry 1, and returns the result of `call`, which runs in the waker for that entry.
+fn in_waker_that_owns<T: Send + 'static>(wal: Wal, call: fn(Wal) -> T) -> T {
+    let ((give, given), (reply, result)) = (mpsc::channel(), mpsc::channel());
+    let _first = call_when_durable(&wal, 1, move || drop(reply.send(call(given.recv().unwrap()))));
+    wal.append("entry").unwrap();
+    drop(wal.start_sync());
+    give.send(wal).unwrap();
+    result.recv().unwrap()
 }
 
 fn poll(
@@ -83,7 +115,7 @@ fn future_wakes_its_latest_task_once_its_entry_is_durable() {
         append_upto(&wal, 2);
         drop(wal.start_sync());
         for (durable, task) in &mut waiting[..3] {
-            kit::wait::until("the task is woken", || task.0.load(Ordering::Acquire));
+            task.await_wakeup();
             assert!(matches!(poll(durable, task), Poll::Ready(Ok(()))));
         }
         let (durable, task) = &mut waiting[3];
@@ -103,26 +135,72 @@ fn dropped_future_releases_its_task() {
     });
 }
 
-/// An executor that has shut down drops a task when it is woken, on the log's own thread.
+/// Regression: the waker ran on the background thread, which then waited for itself.
 #[test]
-fn waker_may_drop_the_log() {
-    struct Owner(Mutex<Option<Wal>>);
-    impl Wake for Owner {
-        fn wake(self: Arc<Self>) {
-            drop(self.0.lock().unwrap().take());
-        }
-    }
+fn waker_may_make_blocking_calls_and_close_the_log() {
     on_backends(|dir, options| {
         let wal = Wal::open_with(dir, &options).unwrap();
-        let (mut first, never) = (wal.when_durable(1), wal.when_durable(2));
-        let owner = Arc::new(Owner(Mutex::new(Some(wal))));
-        assert!(poll(&mut first, &owner).is_pending());
-        if let Some(wal) = &*owner.0.lock().unwrap() {
-            append_upto(wal, 1);
-            drop(wal.start_sync());
+        let result = in_waker_that_owns(wal, |wal| {
+            wal.checkpoint(1, b"state")?;
+            wal.append("synced").and_then(|_| wal.sync())?;
+            wal.append("awaited").and_then(|_| wal.start_sync().wait())?;
+            wal.append("closed").and_then(|_| wal.close())
+        });
+        result.unwrap();
+        assert_eq!(Wal::open_with(dir, &options).unwrap().last_index(), 4);
+    });
+}
+
+/// Regression: the drop returned before the sync, so a process that then exited lost the entry.
+#[test]
+fn waker_that_drops_the_log_syncs_and_closes_it() {
+    on_backends(|dir, options| {
+        let results = in_waker_that_owns(Wal::open_with(dir, &options).unwrap(), |wal| {
+            let unsynced = wal.append("unsynced").unwrap();
+            let waits = [unsynced, unsynced + 1].map(|index| wal.when_durable(index));
+            drop(wal);
+            waits.map(|mut wait| wait.wait_timeout(Duration::ZERO))
+        });
+        assert!(matches!(results, [Some(Ok(())), Some(Err(Error::Closed))]), "{results:?}");
+        assert_eq!(Wal::open_with(dir, &options).unwrap().last_index(), 2);
+    });
+}
+
+/// Regression: the panic stopped the log, and the later wakers were dropped without a call.
+#[test]
+fn waker_that_panics_harms_neither_the_log_nor_other_tasks() {
+    on_default_backend(|dir, options| {
+        let (wal, task) = (Wal::open_with(dir, &options).unwrap(), Arc::<Task>::default());
+        let _panics = call_when_durable(&wal, 1, || panic!("in a waker"));
+        let mut later = wal.when_durable(1);
+        assert!(poll(&mut later, &task).is_pending());
+        wal.append("entry").and_then(|_| wal.start_sync().wait()).unwrap();
+        task.await_wakeup();
+        wal.append("entry").and_then(|_| wal.start_sync().wait()).unwrap();
+        wal.close().unwrap();
+    });
+}
+
+/// Regression: the wakers ran inside the sync of another caller, one after the other.
+#[test]
+fn wakers_that_block_delay_neither_the_log_nor_other_tasks_for_ever() {
+    on_default_backend(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        let end = Arc::new(Barrier::new(4));
+        let block = |index| {
+            let end = Arc::clone(&end);
+            call_when_durable(&wal, index, move || _ = end.wait())
+        };
+        let _blocking = [1, 1, 2].map(block);
+        let mut waiting = [1, 2].map(|index| (wal.when_durable(index), Arc::<Task>::default()));
+        for (durable, task) in &mut waiting {
+            assert!(poll(durable, task).is_pending());
         }
-        assert!(matches!(never.wait(), Err(Error::Closed)));
-        assert_eq!(Wal::open_with(dir, &options).unwrap().last_index(), 1);
+        wal.append("entry").and_then(|_| wal.sync()).unwrap();
+        waiting[0].1.await_wakeup();
+        wal.close().unwrap();
+        waiting[1].1.await_wakeup();
+        end.wait();
     });
 }
 
@@ -172,7 +250,7 @@ fn close_completes_or_fails_every_wait() {
             let wal = Wal::open_with(dir, &options).unwrap();
             wal.append("entry").and_then(|_| wal.sync()).unwrap();
             started.wait().and(appended.wait()).unwrap();
-            assert!(task.0.load(Ordering::Acquire));
+            task.await_wakeup();
             for result in [polled.wait(), blocked.join().unwrap(), unused.wait()] {
                 assert!(matches!(result, Err(Error::Closed)), "{result:?}");
             }

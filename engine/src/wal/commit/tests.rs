@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use kit::wait::{self, Deadline};
 
 use super::*;
+use crate::wal::wakers::Wakers;
 
 const SMALL: usize = 1;
 /// Enough bytes to start a flush beside another.
@@ -22,11 +23,16 @@ impl Fixture {
     fn new() -> Fixture {
         let options =
             Options { further_frame_bytes: LARGE, inflight_frames_max: 2, ..Options::default() };
-        Fixture { commit: Arc::new(GroupCommit::after(0, &options)), _deadline: Deadline::start() }
+        let commit = GroupCommit::after(0, &options, Waiters::new(0, Wakers::new(None)));
+        Fixture { commit: Arc::new(commit), _deadline: Deadline::start() }
     }
 
     fn push(&self, bytes: usize) -> u64 {
-        *self.commit.push(&[vec![0; bytes]], Atomicity::PerEntry, usize::MAX).unwrap().end()
+        *self
+            .commit
+            .push(&[vec![0; bytes]], Atomicity::PerEntry, usize::MAX, WhenBusy::Wait)
+            .unwrap()
+            .end()
     }
 
     /// Appends an entry and leads its flush, which is running during the call of `meanwhile`.
@@ -143,7 +149,7 @@ fn request_needs_a_turn_only_if_a_flush_can_start() {
     let commit = &fixture.commit;
     let needs_turn = |bytes| {
         fixture.push(bytes);
-        commit.request(drop).1
+        commit.request().1
     };
     assert!(commit.take_requested(0).is_none());
     assert_eq!([SMALL, SMALL].map(needs_turn), [true, false]);

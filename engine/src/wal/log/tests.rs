@@ -10,6 +10,7 @@ use std::thread::{self, JoinHandle};
 use bytes::Bytes;
 use kit::wait::{self, Deadline};
 
+use super::reads::READ_BYTES_MAX;
 use super::*;
 use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
@@ -196,6 +197,50 @@ fn unsynced_entries_are_limited_by_memory_and_by_the_file_size() {
         fixture.append(1, 1);
         assert_eq!(fixture.log.durable_index(), fixture.log.last_index() - 1);
     }
+}
+
+#[test]
+fn try_append_starts_a_sync_instead_of_waiting_for_room() {
+    let fixture = Fixture::new(&small());
+    let (log, state) = (&fixture.log, fixture.log.driver.lock());
+    let results = [(); 3].map(|()| log.try_append(&[vec![7; LARGE]]).map(|it| *it.end()));
+    assert!(matches!(results, [Ok(1), Ok(2), Err(Error::WouldBlock)]), "{results:?}");
+    drop(state);
+    fixture.settle();
+    assert_eq!((log.durable_index(), log.try_append(&["a", "b"]).unwrap()), (2, 3..=4));
+}
+
+#[test]
+fn sync_after_a_refused_try_append_waits_for_the_truncation() {
+    let fixture = Fixture::new(&small());
+    let (log, pause) = (&fixture.log, fixture.log.driver.commit.pause());
+    log.start_sync().wait().unwrap();
+    assert!(matches!(log.try_append(&["a"]), Err(Error::WouldBlock)));
+    let mut retry = log.start_sync();
+    fixture.settle();
+    assert!(retry.wait_timeout(Duration::ZERO).is_none());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert_eq!(retry.wait().and_then(|()| log.try_append(&["a"])).unwrap(), 1..=1)
+        });
+        drop(pause);
+    });
+}
+
+#[test]
+fn try_append_reports_a_full_or_stopped_log_while_the_engine_is_busy() {
+    let fixture = Fixture::new(&Options { space_bytes_max: 6 << 20, ..small() });
+    let log = &fixture.log;
+    let try_append = || {
+        let _state = log.driver.lock();
+        log.try_append(&["a"])
+    };
+    (0..40).find_map(|_| log.append(&[vec![7; LARGE]]).err()).unwrap();
+    assert!(matches!(try_append(), Err(Error::Full)));
+    log.checkpoint(log.last_index(), b"").and_then(|()| log.trim()).unwrap();
+    try_append().unwrap();
+    log.stop(Error::io("stop", ErrorKind::TimedOut));
+    assert_fails(try_append(), ErrorKind::TimedOut);
 }
 
 #[test]
