@@ -24,6 +24,7 @@ mod descriptors;
 pub(crate) mod encrypted;
 mod expected;
 mod file_system;
+pub(crate) mod forks;
 pub(crate) mod health;
 pub mod huge_pages;
 pub(crate) mod limited;
