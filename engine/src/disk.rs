@@ -35,6 +35,7 @@ pub mod offline;
 pub mod open;
 mod overwrite_reserve;
 pub(crate) mod owner;
+pub(crate) mod page_cache;
 mod path;
 pub(crate) mod refusal;
 pub(crate) mod region;

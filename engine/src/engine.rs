@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::entries::Placement;
 pub(crate) use self::meta::MetaChange;
 use self::meta::MetaUpdates;
 use crate::checkpoint::reserve::{Forecast, Spare};
@@ -154,7 +155,6 @@ impl<D: Disk> Engine<D> {
         let unverified = log.index().deferred_runs().map(|run| run.slot).collect();
         let scrub = Scrub::new(log.options().scrub_bytes_per_second, unverified);
         let gauge = SpaceGauge::new(meta.slot_bytes);
-        let reads = Reads::new(log.options().read_frames_bytes_max);
         Engine {
             disk,
             dir,
@@ -174,7 +174,7 @@ impl<D: Disk> Engine<D> {
             keeps_log_after: None,
             reader,
             warming,
-            reads,
+            reads: Reads::default(),
             scrub,
             writers: [None, None, None],
             installed_upto: 0,

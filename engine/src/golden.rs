@@ -216,7 +216,8 @@ fn truncate_frame_matches_golden_bytes() {
     encode(tag, &mut header, &[Staged::Truncate(at)], &mut frame);
     check("truncate-frame.bin", &frame);
     let start = FRAME_HEADER_BYTES + RECORD_HEADER_BYTES;
-    let record = Record { kind: RecordKind::Truncate, at, start, bytes: 0, is_intact: true };
+    let record =
+        Record { kind: RecordKind::Truncate, at, start, bytes: 0, checksum: 0, is_intact: true };
     assert_eq!(decode_records(&header, &frame), Ok(vec![record]));
 }
 
@@ -254,7 +255,9 @@ fn repair_frame_matches_golden_bytes() {
     assert_eq!(decoded, header);
     let at = Position { index: 9, term: 3 };
     let start = FRAME_HEADER_BYTES + RECORD_HEADER_BYTES;
-    let record = Record { kind: RecordKind::Repair(2), at, start, bytes: 5, is_intact: true };
+    let checksum = crate::codec::crc(b"again");
+    let record =
+        Record { kind: RecordKind::Repair(2), at, start, bytes: 5, checksum, is_intact: true };
     assert_eq!(decode_records(&decoded, &frame), Ok(vec![record]));
 }
 

@@ -53,9 +53,6 @@ pub struct Options {
     /// The bytes of recent log writes that stay in memory: in the segment cache while it holds their
     /// segment, and otherwise in a cache of their own.
     pub tail_bytes_max: usize,
-    /// The bytes of frames that stay in memory after a read has taken only some of their entries;
-    /// 0 keeps none.
-    pub read_frames_bytes_max: usize,
     /// Limit on the total size of the value cache and the segment cache; 0 disables both.
     pub cache_bytes_max: usize,
     /// Whether to keep whole segments in memory. The caller must then call
@@ -131,7 +128,6 @@ impl Default for Options {
             overdue_us: 2_000,
             note_after_us: 5_000,
             tail_bytes_max: 32 << 20,
-            read_frames_bytes_max: 0,
             cache_bytes_max: 64 << 20,
             caches_segments: false,
             zero_fill_below_bytes: 32 << 10,

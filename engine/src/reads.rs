@@ -16,7 +16,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::indexing::Indexing;
-use self::partial::PartialFrames;
 use self::seek::Seek;
 use crate::buffer::{AlignedBuf, FramePool};
 use crate::checkpoint::bytes::{
@@ -41,7 +40,6 @@ use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
 mod indexing;
-mod partial;
 mod seek;
 
 /// The most that one step reads of the log or of a checkpoint's body. The frames of a segment are
@@ -60,7 +58,7 @@ pub(crate) struct Context<'a> {
 }
 
 /// The read requests in progress, for entries, values and checkpoint bodies.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Reads {
     /// Read requests that are waiting for the disk. The key is the number in the disk operation's
     /// tag.
@@ -74,7 +72,6 @@ pub(crate) struct Reads {
     next: u64,
     /// The buffers of the reads whose results are copied.
     pool: FramePool,
-    partial: PartialFrames,
 }
 
 #[derive(Debug)]
@@ -121,13 +118,6 @@ struct BodyRead {
 }
 
 impl Reads {
-    /// `partial_bytes_max` is [`crate::Options::read_frames_bytes_max`].
-    pub(crate) fn new(partial_bytes_max: usize) -> Reads {
-        let (waiting, pending, values, pool) = Default::default();
-        let partial = PartialFrames::new(partial_bytes_max);
-        Reads { waiting, pending, values, values_read: 0, next: 0, pool, partial }
-    }
-
     pub(crate) fn begin_entries(&mut self, id: u64, first: u64, last: u64, bytes_max: usize) {
         let entries = Vec::new();
         self.pending.push(EntryRead {
@@ -280,7 +270,7 @@ impl Reads {
         let taken = match bytes {
             Ok((buf, count)) => {
                 let bytes = &buf.as_slice()[..count];
-                read.take_span(span, bytes, context.log.tag(), &mut self.partial)
+                read.take_span(span, bytes, context.log.tag())
             }
             Err(_) if span.len() > 1 => {
                 read.by_frames = true;
@@ -365,8 +355,7 @@ impl Reads {
         let damages = context.log.index_deferred(&run, &scan);
         let error = match damages.into_iter().find(has_next) {
             None => {
-                let (log, partial) = (&*context.log, &mut self.partial);
-                while read.take_from_chunk(&scan, offset, &chunk, log, partial).is_some() {}
+                while read.take_from_chunk(&scan, offset, &chunk, context.log).is_some() {}
                 return self.resume(read, context);
             }
             Some(_) if mutant::is(Mutant::DeferredDamageIsAbsence) => {
@@ -379,7 +368,7 @@ impl Reads {
     }
 
     fn resume(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
-        match read.progress(context.log, context.reader, &mut self.partial) {
+        match read.progress(context.log, context.reader) {
             Progress::Wait => self.pending.push(read),
             Progress::Done(result) => {
                 context.events.push(Event::Entries { id: read.id, result });
@@ -462,7 +451,7 @@ impl EntryRead {
         self.entries.is_empty() || (self.next() <= last && self.bytes < self.bytes_max)
     }
 
-    fn progress(&mut self, log: &Log, reader: &Reader, partial: &mut PartialFrames) -> Progress {
+    fn progress(&mut self, log: &Log, reader: &Reader) -> Progress {
         while self.wants_more(log) {
             let next = self.next();
             if next <= log.index().start().index {
@@ -479,13 +468,6 @@ impl EntryRead {
                 };
             }
             let frame = log.index().frame_of(next);
-            if frame.stored == Stored::Entries
-                && let Some((records, bytes)) = partial.find(frame.extent, &(next..=self.last))
-            {
-                let taken = self.take_records(&frame, records, bytes);
-                assert!(taken.is_ok() && self.next() > next, "a kept frame is valid");
-                continue;
-            }
             let cached = log.recent().find(frame.extent.seq).cloned();
             let Some(cached) = cached.filter(|_| frame.stored != Stored::Damaged) else {
                 let is_indexed = frame.stored != Stored::Deferred;
@@ -494,7 +476,7 @@ impl EntryRead {
                 }
                 return match frame.stored {
                     Stored::Entries if !self.by_frames => {
-                        Progress::Span(span_of(frame, log, self.last))
+                        Progress::Span(span_of(frame, log, self.last, READ_BYTES_MAX as u64))
                     }
                     Stored::Entries | Stored::Repairs => Progress::Span(vec![frame]),
                     Stored::Deferred => {
@@ -531,14 +513,7 @@ impl EntryRead {
     /// Collects the entries of the next frame from `chunk`, which was read at `offset` and verified
     /// by `scan`. Returns `None` if there were none. A corrupt frame is read again, which reports
     /// it.
-    fn take_from_chunk(
-        &mut self,
-        scan: &Scan,
-        offset: u64,
-        chunk: &[u8],
-        log: &Log,
-        partial: &mut PartialFrames,
-    ) -> Option<()> {
+    fn take_from_chunk(&mut self, scan: &Scan, offset: u64, chunk: &[u8], log: &Log) -> Option<()> {
         let (next, index) = (self.next(), log.index());
         let is_wanted =
             self.wants_more(log) && (index.start().index + 1..=index.last().index).contains(&next);
@@ -549,7 +524,7 @@ impl EntryRead {
             return None;
         }
         let bytes = chunk.get(usize::try_from(scanned.offset.checked_sub(offset)?).ok()?..)?;
-        let taken = self.take_verified(&frame, scan.records_of(scanned), bytes, partial);
+        let taken = self.take_records(&frame, scan.records_of(scanned), bytes);
         taken.ok().filter(|()| self.next() > next)
     }
 
@@ -559,13 +534,7 @@ impl EntryRead {
     }
 
     /// Verifies the log writes (frames) that were read from disk, and collects their entries.
-    fn take_span(
-        &mut self,
-        span: &[FrameRef],
-        read: &[u8],
-        tag: LogTag,
-        partial: &mut PartialFrames,
-    ) -> Result<(), ReadError> {
+    fn take_span(&mut self, span: &[FrameRef], read: &[u8], tag: LogTag) -> Result<(), ReadError> {
         let before = self.next();
         for frame in span {
             let start = frame.extent.offset() - span[0].extent.offset();
@@ -576,29 +545,10 @@ impl EntryRead {
             let bytes = read.get(start..end.min(read.len()));
             let bytes = bytes.ok_or_else(|| damaged(Check::Unreadable))?;
             let records = verified_records(&frame.extent, bytes, tag).map_err(damaged)?;
-            self.take_verified(frame, &records, bytes, partial)?;
+            self.take_records(frame, &records, bytes)?;
         }
         if self.next() == before {
             return Err(damaged(&span[0], (span[0].first, span[0].last), Check::Indices));
-        }
-        Ok(())
-    }
-
-    /// Like [`EntryRead::take_records`], for a frame from the disk. Keeps the frame if the read
-    /// takes some of its entries, but not all.
-    fn take_verified(
-        &mut self,
-        frame: &FrameRef,
-        records: &[Record],
-        bytes: &[u8],
-        partial: &mut PartialFrames,
-    ) -> Result<(), ReadError> {
-        let start = self.next();
-        self.take_records(frame, records, bytes)?;
-        let taken = self.next() - start;
-        if frame.stored == Stored::Entries && (1..=frame.last - frame.first).contains(&taken) {
-            partial
-                .keep(frame.extent, bytes, || live_records(records).into_iter().copied().collect());
         }
         Ok(())
     }
@@ -644,7 +594,7 @@ impl EntryRead {
 }
 
 /// Returns a frame's entry records, except those that a later record in the same frame replaces.
-fn live_records(records: &[Record]) -> Vec<&Record> {
+pub(crate) fn live_records(records: &[Record]) -> Vec<&Record> {
     let mut live: Vec<&Record> = Vec::with_capacity(records.len());
     for record in records {
         match record.kind {
@@ -668,9 +618,9 @@ fn is_repair(record: &Record) -> bool {
 }
 
 /// Returns the frames to fetch in one disk read: `first`, and the needed frames that follow it in
-/// its segment.
-fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
-    let limit = first.extent.offset() + READ_BYTES_MAX as u64;
+/// its segment within `bytes_max`.
+pub(crate) fn span_of(first: FrameRef, log: &Log, last: u64, bytes_max: u64) -> Vec<FrameRef> {
+    let limit = first.extent.offset() + bytes_max;
     let joins = |frame: &FrameRef| {
         (frame.extent.slot, frame.extent.salt) == (first.extent.slot, first.extent.salt)
             && end_of(frame) <= limit
@@ -684,7 +634,7 @@ fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
 }
 
 /// Returns the offset just past `frame` in its slot.
-fn end_of(frame: &FrameRef) -> u64 {
+pub(crate) fn end_of(frame: &FrameRef) -> u64 {
     frame.extent.offset() + u64::from(frame.extent.bytes)
 }
 

@@ -130,6 +130,7 @@ pub(crate) mod log;
 mod options;
 mod process;
 mod read_only;
+mod reader;
 mod wakers;
 
 pub use self::durable::Durable;
@@ -200,12 +201,13 @@ impl Wal {
         let relay = Some(Arc::clone(&background.relay));
         let log = Arc::new(SharedLog::new(opened.engine, options, relay, background::clock()));
         background.drive(&log);
+        log.use_page_cache(dir, options);
         Ok(Wal { log, report: opened.recovered.report, background: Some(background) })
     }
 
     /// Opens an existing log for reading. The call modifies nothing, so it works on a read-only
     /// mount, and it also opens a log whose last entry is corrupt. Of the `options`, it uses only
-    /// the keyring.
+    /// the keyring and those of the entry index.
     ///
     /// Several readers can have a directory open, but not together with a `Wal`.
     pub fn open_read_only(dir: impl AsRef<Path>, options: &Options) -> Result<ReadOnly, Error> {
@@ -277,6 +279,10 @@ impl Wal {
     }
 
     /// Returns the payload of one entry. If the entry is not durable yet, this syncs first.
+    ///
+    /// The newest entries come from memory, and the others through the page cache. Reads with
+    /// consecutive indices are served in batches, so their payloads can share an allocation, like
+    /// those of an [`Entry`].
     pub fn read(&self, index: u64) -> Result<Bytes, Error> {
         self.own_log()?.read(index)
     }

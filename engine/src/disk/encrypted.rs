@@ -267,8 +267,7 @@ fn decrypt_block(cipher: &mut dyn Cipher, tweak: u128, block: &mut [u8]) {
     }
 }
 
-/// Decrypts the blocks at `offset` of a file, for tests that read a simulated disk directly.
-#[cfg(any(test, feature = "simulated"))]
+/// Decrypts the blocks at `offset` of a file, for a reader that bypasses the [`Disk`].
 pub(crate) fn decrypt_file(cipher: &mut dyn Cipher, path: &str, offset: u64, content: &mut [u8]) {
     if let Storage::Ciphertext(first) = Storage::of(path) {
         for (block, tweak) in

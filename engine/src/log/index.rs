@@ -11,6 +11,8 @@
 //! writer's index.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::damage::Check;
 use crate::log::holes::Holes;
@@ -52,6 +54,8 @@ pub(crate) struct FrameRef {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct LogIndex {
     start: Position,
+    /// The index of `start`, for readers on other threads. A clone of the index shares it.
+    shared_start: Arc<AtomicU64>,
     last: Position,
     /// The `(term, first index)` of each run of entries with equal terms.
     runs: VecDeque<(u64, u64)>,
@@ -71,7 +75,8 @@ pub(crate) struct LogIndex {
 impl LogIndex {
     /// Creates an empty log that continues after `start`.
     pub(crate) fn starting_after(start: Position) -> LogIndex {
-        LogIndex { start, last: start, ..LogIndex::default() }
+        let shared_start = Arc::new(AtomicU64::new(start.index));
+        LogIndex { start, shared_start, last: start, ..LogIndex::default() }
     }
 
     /// Returns the extent of the first frame that has an entry after `index`.
@@ -83,6 +88,11 @@ impl LogIndex {
     /// Returns the position just before the first live entry.
     pub(crate) fn start(&self) -> Position {
         self.start
+    }
+
+    /// Returns the index of the log start, which changes before the slot of an entry is freed.
+    pub(crate) fn shared_start(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.shared_start)
     }
 
     pub(crate) fn last(&self) -> Position {
@@ -182,6 +192,7 @@ impl LogIndex {
         assert!(self.start.index <= start.index);
         assert!(start.index <= self.last.index);
         self.start = start;
+        self.shared_start.store(start.index, Ordering::SeqCst);
         while self.frames.front().is_some_and(|frame| frame.last <= start.index) {
             self.frames.pop_front();
         }
@@ -246,7 +257,10 @@ impl LogIndex {
 
     fn clear(&mut self, start: Position) {
         let (open_replaces, generation) = (self.open_replaces, self.generation + 1);
-        *self = LogIndex { open_replaces, generation, ..LogIndex::starting_after(start) };
+        let shared_start = self.shared_start();
+        shared_start.store(start.index, Ordering::SeqCst);
+        *self =
+            LogIndex { shared_start, open_replaces, generation, ..LogIndex::starting_after(start) };
     }
 
     fn truncate_from(&mut self, index: u64) {

@@ -309,6 +309,8 @@ pub(crate) struct Record {
     pub(crate) start: usize,
     /// The payload's length.
     pub(crate) bytes: usize,
+    /// The payload's checksum, from the record table.
+    pub(crate) checksum: u32,
     /// Whether the payload matches its checksum.
     pub(crate) is_intact: bool,
 }
@@ -459,19 +461,19 @@ fn records_of(
     let mut start = FRAME_HEADER_BYTES + table_bytes;
     let is_verified = verify == Verify::Everything && !mutant::is(Mutant::PayloadNotVerified);
     for row in table.as_chunks::<RECORD_HEADER_BYTES>().0 {
-        let (mut record, checksum) = decode_row(row, start).ok_or(Check::Kind)?;
+        let mut record = decode_row(row, start).ok_or(Check::Kind)?;
         if record.at.index > NUMBER_MAX || record.at.term == TERM_UNKNOWN {
             return Err(Check::Range);
         }
         let payload = frame.get(start..start + record.bytes).ok_or(Check::Length)?;
-        record.is_intact = !is_verified || checksum == crc(payload);
+        record.is_intact = !is_verified || record.checksum == crc(payload);
         start += record.bytes.next_multiple_of(RECORD_ALIGN_BYTES);
         records.push(record);
     }
     if start == FRAME_HEADER_BYTES + body_bytes { Ok(()) } else { Err(Check::Length) }
 }
 
-fn decode_row(row: &[u8], start: usize) -> Option<(Record, u32)> {
+fn decode_row(row: &[u8], start: usize) -> Option<Record> {
     let reader = &mut Cursor::new(row);
     let bytes = reader.u32()? as usize;
     let checksum = reader.u32()?;
@@ -484,8 +486,14 @@ fn decode_row(row: &[u8], start: usize) -> Option<(Record, u32)> {
         (RECORD_VALUES, 0) if at == Position::default() => RecordKind::Values,
         _ => return None,
     };
-    (reader.u16()? == 0 && reader.u32()? == 0)
-        .then_some((Record { kind, at, start, bytes, is_intact: false }, checksum))
+    (reader.u16()? == 0 && reader.u32()? == 0).then_some(Record {
+        kind,
+        at,
+        start,
+        bytes,
+        checksum,
+        is_intact: false,
+    })
 }
 
 #[cfg(test)]

@@ -1,11 +1,9 @@
-//! Iterates over a range of entries in batches. The next batch is read while the caller consumes
-//! the current one.
+//! Iterates over a range of entries in batches.
 
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::vec;
 
 use super::log::SharedLog;
-use super::log::reads::PendingRead;
 use super::log::truncation::Kept;
 use super::{Entry, Error};
 use crate::disk::Disk;
@@ -16,13 +14,12 @@ const BATCH_ENTRIES_MAX: u64 = 16_384;
 
 pub(crate) struct Cursor<'a, D: Disk> {
     log: &'a SharedLog<D>,
-    batch: vec::IntoIter<crate::Entry>,
+    batch: vec::IntoIter<Entry>,
     /// The entries `next..=last` follow `batch`.
     next: u64,
     last: u64,
     kept: Kept,
     batch_entries: u64,
-    ahead: Option<PendingRead<'a, D>>,
 }
 
 impl<'a, D: Disk> Cursor<'a, D> {
@@ -41,7 +38,7 @@ impl<'a, D: Disk> Cursor<'a, D> {
         // No entry has index 0, so a range from 0 means the same as one from 1.
         let (next, last) = (next.max(1), last.min(log_last));
         let batch = Vec::new().into_iter();
-        Cursor { log, batch, next, last, kept, batch_entries: BATCH_ENTRIES_MIN, ahead: None }
+        Cursor { log, batch, next, last, kept, batch_entries: BATCH_ENTRIES_MIN }
     }
 
     /// Requires: the entry `next` is durable, unless a truncation has removed it.
@@ -57,23 +54,16 @@ impl<'a, D: Disk> Cursor<'a, D> {
             self.kept.check(self.next)?;
             self.fill()?;
         }
-        let Some(crate::Entry { index, payload, .. }) = self.batch.next() else { return Ok(None) };
-        self.kept.check(index)?;
-        Ok(Some(Entry { index, payload }))
+        let Some(entry) = self.batch.next() else { return Ok(None) };
+        self.kept.check(entry.index)?;
+        Ok(Some(entry))
     }
 
     fn fill(&mut self) -> Result<(), Error> {
-        let entries = if let Some(ahead) = self.ahead.take() {
-            ahead.wait()?
-        } else {
-            self.log.sync_upto(self.next)?;
-            self.log.read_entries(self.next_indices())?
-        };
+        self.log.sync_upto(self.next)?;
+        let entries = self.log.read_entries(self.next_indices())?;
         self.next += entries.len() as u64;
         self.batch = entries.into_iter();
-        if self.next <= self.last.min(self.log.durable_index()) {
-            self.ahead = Some(self.log.read_ahead(self.next_indices()));
-        }
         Ok(())
     }
 }

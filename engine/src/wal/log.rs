@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::commit::{Atomicity, WhenBusy};
 use super::driver::{Clock, Driver};
+use super::reader::Reader;
 use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
@@ -28,6 +29,7 @@ const QUEUED_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct SharedLog<D: Disk> {
     driver: Driver<D>,
+    reader: Reader,
     /// Held while a thread writes, reads or deletes a checkpoint.
     checkpoints: Mutex<()>,
     /// Held while a thread waits for its change of `META`.
@@ -53,6 +55,7 @@ impl<D: Disk> SharedLog<D> {
         engine.mark_log_start();
         let limits = options.for_engine();
         SharedLog {
+            reader: Reader::new(&engine, options),
             driver: Driver::new(engine, &limits, relay, clock),
             checkpoints: Mutex::new(()),
             meta: Mutex::new(()),

@@ -27,6 +27,14 @@ pub struct Options {
     /// The expected size of a checkpoint's state, by default 1 MiB. The log reserves space for it,
     /// or for the size of the newest checkpoint if that is more, so that a full log can be trimmed.
     pub checkpoint_bytes: u64,
+    /// The memory of the entry index, by default 64 MiB. An entry that was read takes 12 bytes, and
+    /// so do the others of its write. With those bytes, a read costs one `pread` of the payload,
+    /// and otherwise of the whole write. The index grows in steps of 12 KiB, to at least 48 KiB.
+    pub index_bytes_max: u64,
+    /// Whether opening reads the log into the page cache and the entry index, with two threads, so
+    /// that the first reads are as fast as later ones. It reads the newest entries that fit into
+    /// `index_bytes_max`. By default, an entry is found when it is first read.
+    pub preload: bool,
     /// The backend of the background I/O. By default, io_uring is used where it is available.
     pub backend: Backend,
     /// The keys of an encrypted log. A log is encrypted if it was created with a keyring; see
@@ -40,6 +48,8 @@ impl Default for Options {
             slot_bytes: crate::Options::default().slot_bytes,
             space_bytes_max: 0,
             checkpoint_bytes: 1 << 20,
+            index_bytes_max: 64 << 20,
+            preload: false,
             backend: Backend::Auto,
             keyring: None,
         }
@@ -71,10 +81,9 @@ impl Options {
             // No value is stored outside the log.
             clean_below_percent: 0,
             cache_bytes_max: 0,
-            // A read of one entry reads its whole frame.
+            // The first read of an entry reads its whole frame.
             frame_bytes_max: 256 << 10,
             tail_bytes_max: 4 << 20,
-            read_frames_bytes_max: 4 << 20,
             on_damage: OnDamage::RefuseAtEnd,
             defers_verification: true,
             defers_replay: true,

@@ -27,6 +27,7 @@ impl ReadOnly {
         let disk = OfflineDisk::for_lookups(dir)
             .map_err(|source| Error::io(&format!("open {}", dir.display()), source))?;
         let (log, report) = SharedLog::read_only(disk, dir, options)?;
+        log.use_page_cache(dir, options);
         Ok(ReadOnly { log, report, _lock: lock })
     }
 

@@ -1,14 +1,22 @@
 //! Checks that reads of a [`Wal`] find their entries in older files, and what they cost.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
+use std::{iter, thread};
 
 use engine::Wal;
-use engine::wal::Options;
+use engine::wal::{Error, Options};
+use rustix::fs::{Advice, fadvise};
+use rustix::process::{Resource, Rlimit, setrlimit};
 
-use crate::wal_support::{fill, io_counter, isolated, log_files, on_backends, on_default_backend};
+use crate::wal_support::{
+    drain, encrypted, fill, find, io_counter, isolated, log_files, on_backends, on_default_backend,
+    overwrite,
+};
+
+mod removals;
 
 /// A file of 32 MiB holds about 115,000 entries of [`uniform`].
 const UNIFORM_COUNT: u64 = 240_000;
@@ -131,5 +139,151 @@ fn sync_beside_an_iterator_reads_nothing() {
         });
         // The counter includes the bytes of its own file.
         assert!(bytes < 4_096, "{bytes} bytes");
+    });
+}
+
+/// Returns the read system calls of this thread during `action`, and the bytes that they returned.
+fn system_calls_of(action: impl FnOnce()) -> (u64, u64) {
+    let counters = || (io_counter("thread-self", "syscr"), io_counter("thread-self", "rchar"));
+    let before = counters();
+    action();
+    let after = counters();
+    (after.0 - before.0, after.1 - before.1)
+}
+
+/// Returns the number of this process's descriptors.
+fn descriptors() -> usize {
+    fs::read_dir("/proc/self/fd").unwrap().count()
+}
+
+/// Regression: each read took a whole frame from the device.
+#[test]
+fn read_of_an_indexed_entry_is_one_small_system_call() {
+    for (preload, secrets, bytes_max) in
+        [(false, &[][..], 300), (true, &[], 300), (true, &[1], 8_192)]
+    {
+        on_default_backend(|dir, options| {
+            let mut options = encrypted(options, secrets);
+            options.preload = preload;
+            let check = |read: &dyn Fn(u64) -> bytes::Bytes| {
+                // The newest entries may be in memory.
+                let reads = || {
+                    scattered(19_000).take(1_000).for_each(|it| assert!(read(it) == uniform(it)));
+                };
+                let (calls, bytes) = system_calls_of(reads);
+                assert!((990..1_050).contains(&calls), "{calls} calls");
+                assert!(bytes < 1_000 * bytes_max, "{bytes} bytes");
+            };
+            let wal = reopened_uniform_log(dir, &options, 20_000);
+            assert!(preload || wal.entries(..).map(Result::unwrap).count() == 20_000);
+            check(&|index| wal.read(index).unwrap());
+            wal.close().unwrap();
+            let wal = Wal::open_read_only(dir, &options).unwrap();
+            assert!(preload || wal.entries(..).map(Result::unwrap).count() == 20_000);
+            check(&|index| wal.read(index).unwrap());
+        });
+    }
+}
+
+#[test]
+fn consecutive_reads_share_their_system_calls() {
+    on_default_backend(|dir, options| {
+        let wal = reopened_uniform_log(dir, &options, 20_000);
+        for _pass in 0..2 {
+            let (calls, _) = system_calls_of(|| {
+                (1..=20_000).for_each(|index| assert!(wal.read(index).unwrap() == uniform(index)));
+            });
+            assert!((20..200).contains(&calls), "{calls} calls");
+        }
+    });
+}
+
+#[test]
+fn index_without_a_budget_finds_every_entry_again() {
+    on_default_backend(|dir, mut options| {
+        (options.index_bytes_max, options.preload) = (0, true);
+        let wal = reopened_uniform_log(dir, &options, 30_000);
+        let payloads = wal.entries(..).map(|entry| entry.unwrap().payload);
+        assert!(payloads.eq((1..=30_000).map(uniform)));
+        let (_, bytes) = system_calls_of(|| {
+            for index in scattered(30_000).take(300) {
+                assert!(wal.read(index).unwrap() == uniform(index));
+            }
+        });
+        assert!(bytes > 300 * 4_096, "most reads need a frame, but they took {bytes} bytes");
+    });
+}
+
+#[test]
+fn payload_that_is_corrupted_after_its_indexing_fails_only_its_own_read() {
+    on_backends(|dir, mut options| {
+        options.preload = true;
+        let wal = reopened_uniform_log(dir, &options, 10_000);
+        let (path, offset) = find(&dir.join("seg"), &uniform(501)).unwrap();
+        overwrite(&path, offset + 100, &[0xff]);
+        for index in (490..=510).chain([501, 7, 501]) {
+            match wal.read(index) {
+                Ok(payload) => assert!(index != 501 && payload == uniform(index), "{index}"),
+                Err(error) => assert!(index == 501 && matches!(error, Error::Corrupt { .. })),
+            }
+        }
+        let results: Vec<_> = wal.entries(..).collect();
+        assert!(results.len() == 501 && matches!(results[500], Err(Error::Corrupt { .. })));
+        overwrite(&path, offset, &uniform(501));
+        assert!(wal.read(501).unwrap() == uniform(501));
+    });
+}
+
+#[test]
+fn reads_take_few_descriptors_and_work_without_any() {
+    isolated(|| {
+        on_default_backend(|dir, options| {
+            let wal = reopened_uniform_log(dir, &options, 80_000);
+            let read = |step| {
+                for index in (1..80_000).step_by(step).flat_map(|index| index..index + 3) {
+                    assert!(wal.read(index).unwrap() == uniform(index), "{index}");
+                }
+            };
+            setrlimit(Resource::Nofile, Rlimit { current: Some(128), maximum: Some(128) }).unwrap();
+            let before = descriptors();
+            let taken: Vec<File> = iter::from_fn(|| File::open(dir).ok()).collect();
+            read(1_009);
+            drop(taken);
+            read(997);
+            assert_eq!(descriptors(), before + 128 / 16);
+            drain(&wal, 0);
+            assert!(descriptors() <= before + 3, "only a checkpoint and the newest file are added");
+        });
+    });
+}
+
+/// A direct write has to invalidate a cached page, and cannot while that page is being read.
+#[test]
+fn page_cache_holds_no_block_that_is_still_to_be_written() {
+    isolated(|| {
+        on_default_backend(|dir, mut options| {
+            options.slot_bytes = 16 << 20;
+            let wal = Wal::open_with(dir, &options).unwrap();
+            // This entry displaces all frames from memory.
+            let large = vec![7; wal.entry_bytes_max()];
+            (1..=10_000).for_each(|index| assert_eq!(wal.append(uniform(index)).unwrap(), index));
+            wal.append(&large).and_then(|_| wal.sync()).unwrap();
+            let file = File::open(&log_files(dir)[0]).unwrap();
+            fadvise(&file, 0, None, Advice::Random).unwrap();
+            let is_cached = |offset| {
+                let before = io_counter("thread-self", "read_bytes");
+                file.read_exact_at(&mut [0], offset).unwrap();
+                io_counter("thread-self", "read_bytes") == before
+            };
+
+            let before = io_counter("thread-self", "read_bytes");
+            assert_eq!(wal.entries(..=5_000).map(Result::unwrap).count(), 5_000);
+            let bytes = io_counter("thread-self", "read_bytes") - before;
+            assert!(bytes < 2 << 20, "the kernel has read ahead in the open file: {bytes} bytes");
+            assert!(is_cached(8_192));
+            fill(&wal, 12);
+            drain(&wal, 0);
+            assert!(!is_cached(8_192), "a free file has kept its pages");
+        });
     });
 }

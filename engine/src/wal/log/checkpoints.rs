@@ -25,7 +25,9 @@ impl<D: Disk> SharedLog<D> {
         self.write_checkpoint(&mut state, index, CheckpointOrigin::Local, body)?;
         self.await_space(&mut state)?;
         // If the disk is too full for the mark, the older checkpoint still records the log start.
-        self.await_start(&mut state).map(drop)
+        self.await_start(&mut state)?;
+        self.release_trimmed(state);
+        Ok(())
     }
 
     pub(crate) fn last_checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
@@ -47,7 +49,10 @@ impl<D: Disk> SharedLog<D> {
 
     pub(crate) fn trim(&self) -> Result<(), Error> {
         let _checkpoints = self.checkpoints.lock();
-        self.drop_fallback(&mut self.driver.lock())
+        let mut state = self.driver.lock();
+        self.drop_fallback(&mut state)?;
+        self.release_trimmed(state);
+        Ok(())
     }
 
     /// Checks that a checkpoint at `index` can have the state `body`.

@@ -280,11 +280,7 @@ fn reads_use_bounded_memory_and_leave_none_behind() {
     fixture.append(count + 1, LARGE);
     log.sync().unwrap();
     fixture.settle();
-    let abandoned = log.read_ahead(1..=1);
-    assert!(fixture.device.in_flight() > 0, "the read starts at once");
-    drop(abandoned);
     assert_eq!(log.read_entries(1..=log.last_index()).unwrap().len(), count);
-    assert_eq!(log.read_ahead(1..=log.last_index()).wait().unwrap().len(), count);
     let state = log.driver.lock();
     assert!(state.reads.is_empty() && state.engine.location(log.last_index()).is_none());
 }

@@ -55,7 +55,9 @@ impl<D: Disk> SharedLog<D> {
             self.drop_fallback(&mut state)?;
             self.await_truncation(&mut state)?;
         }
-        self.drop_fallback(&mut state)
+        self.drop_fallback(&mut state)?;
+        self.release_trimmed(state);
+        Ok(())
     }
 
     /// Starts to track which entries no truncation removes. Also returns the last index.
@@ -83,6 +85,7 @@ impl<D: Disk> SharedLog<D> {
                 kept.fetch_min(last, Ordering::Relaxed);
             }
             self.driver.continue_after(pause, &mut state, last, last);
+            self.reader.truncate_after(last);
         }
         self.await_truncation(&mut self.driver.lock())
     }
