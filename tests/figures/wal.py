@@ -23,6 +23,8 @@ COSTS = {
     "Time to open and replay 1 GiB, in ms": ("recovery", "replay_us", 1e3),
     "Time of the first read after opening, in ms": ("recovery", "first_read_us", 1e3),
     "Random reads/s after opening": ("recovery", "opened_reads_per_s", 1),
+    "Time to open 1 GiB with a preload, in ms": ("recovery", "preload_us", 1e3),
+    "Random reads/s after a preload": ("recovery", "preloaded_reads_per_s", 1),
     "Random reads/s after a replay, cold cache": ("recovery", "reads_per_s", 1),
     "Reads/s of neighboring entries, warm cache": ("recovery", "warm_neighbors_per_s", 1),
     "Repeated reads/s of 1,000 random entries, warm cache": ("recovery", "warm_reads_per_s", 1),

@@ -107,6 +107,8 @@ pub(crate) enum Mode {
     Keep,
     /// Like `Keep`, and opening also reads and verifies every entry of the first writer.
     Replay,
+    /// Like `Keep`, and opening also fills the page cache and the index, as the rivals always do.
+    Preload,
     /// The log has the default configuration of its library, including the size of its files.
     Defaults,
 }
@@ -163,9 +165,13 @@ impl Purges {
 
 /// Opens a `Wal` with the default options.
 pub(crate) fn open_wal(dir: &Path, backend: Backend) -> Result<Wal> {
+    Ok(Wal::open_with(dir, &wal_options(backend))?)
+}
+
+fn wal_options(backend: Backend) -> engine::wal::Options {
     let mut options = engine::wal::Options::default();
     options.backend = backend;
-    Ok(Wal::open_with(dir, &options)?)
+    options
 }
 
 struct HoldfastWal {
@@ -177,7 +183,9 @@ struct HoldfastWal {
 
 impl HoldfastWal {
     fn open(dir: &Path, backend: Backend, mode: Mode, is_atomic: bool) -> Result<HoldfastWal> {
-        let wal = open_wal(dir, backend)?;
+        let mut options = wal_options(backend);
+        options.preload = mode == Mode::Preload;
+        let wal = Wal::open_with(dir, &options)?;
         let mut replayed = 0;
         if mode == Mode::Replay {
             for entry in wal.entries(..) {

@@ -18,6 +18,8 @@ use crate::logs::{ENTRY_BYTES, Log, Mode, System, Writer};
 const BATCH: usize = 64;
 /// The number of entries that are read as neighbors, and the number that are read repeatedly.
 const SAMPLE_ENTRIES: u64 = 1000;
+/// The reads between two looks at the clock, which takes a large part of the fastest read's time.
+const READS_PER_CLOCK: usize = 64;
 
 /// The result of one run. One thread reads, one entry at a time.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +32,10 @@ pub(crate) struct Recovered {
     pub(crate) first_read_us: f64,
     /// Random reads after the first one, without a replay. The page cache holds what opening read.
     pub(crate) opened_reads_per_s: f64,
+    /// Like `open_us`, with a preload. The rivals always preload.
+    pub(crate) preload_us: f64,
+    /// Like `opened_reads_per_s`, with a preload.
+    pub(crate) preloaded_reads_per_s: f64,
     /// Random reads after a replay, with a cold page cache.
     pub(crate) reads_per_s: f64,
     /// Reads of consecutive entries after a replay, which has filled the page cache.
@@ -62,8 +68,8 @@ impl Reads {
         Ok(Reads { dir: dir.to_owned(), backend, entries: batches * BATCH as u64 })
     }
 
-    /// Opens the log of `system` twice, without and with a replay. The random reads with a cold
-    /// page cache take the duration `length`, and each other kind of read a quarter of it.
+    /// Opens the log of `system` plainly, with a preload and with a replay. The random reads with a
+    /// cold page cache take the duration `length`, and each other kind of read a quarter of it.
     pub(crate) fn measure(&self, system: System, length: Duration) -> Result<Recovered> {
         let random = || fastrand::u64(1..=self.entries);
         let (log, open_us) = self.open(system, Mode::Keep)?;
@@ -72,6 +78,13 @@ impl Reads {
         let first_read_us = started.elapsed().as_secs_f64() * 1e6;
         let opened_reads_per_s = rate(&*log, length / 4, repeat_with(random))?;
         drop(log);
+
+        let (preload_us, preloaded_reads_per_s) = if system.is_rival() {
+            (open_us, opened_reads_per_s)
+        } else {
+            let (log, preload_us) = self.open(system, Mode::Preload)?;
+            (preload_us, rate(&*log, length / 4, repeat_with(random))?)
+        };
 
         let (log, replay_us) = self.open(system, Mode::Replay)?;
         assert_eq!(log.replayed(), self.entries, "{system:?} replays every entry");
@@ -89,6 +102,8 @@ impl Reads {
             replay_us,
             first_read_us,
             opened_reads_per_s,
+            preload_us,
+            preloaded_reads_per_s,
             reads_per_s,
             warm_neighbors_per_s,
             warm_reads_per_s,
@@ -122,11 +137,11 @@ fn read(log: &dyn Log, index: u64) -> Result<()> {
 }
 
 /// Reads the entries at `indices` for the duration `length`, and returns the reads per second.
-fn rate(log: &dyn Log, length: Duration, indices: impl Iterator<Item = u64>) -> Result<f64> {
+fn rate(log: &dyn Log, length: Duration, mut indices: impl Iterator<Item = u64>) -> Result<f64> {
     let (started, mut reads) = (now(), 0);
-    for index in indices.take_while(|_| started.elapsed() < length) {
-        read(log, index)?;
-        reads += 1;
+    while started.elapsed() < length {
+        indices.by_ref().take(READS_PER_CLOCK).try_for_each(|index| read(log, index))?;
+        reads += READS_PER_CLOCK as u64;
     }
     Ok(to_f64(reads) / started.elapsed().as_secs_f64())
 }

@@ -14,11 +14,18 @@ use crate::tasks::Served;
 /// A measured quantity: its JSON key, its label, its value in a round, and its format.
 type Figure<T> = (&'static str, &'static str, fn(&T) -> Option<f64>, fn(f64) -> String);
 
-const RECOVERY: [Figure<Recovered>; 7] = [
+const RECOVERY: [Figure<Recovered>; 9] = [
     ("open_us", "time to open", |it| Some(it.open_us), time),
     ("replay_us", "time to open and replay", |it| Some(it.replay_us), time),
     ("first_read_us", "first read after opening", |it| Some(it.first_read_us), time),
     ("opened_reads_per_s", "random reads/s after opening", |it| Some(it.opened_reads_per_s), short),
+    ("preload_us", "time to open with a preload", |it| Some(it.preload_us), time),
+    (
+        "preloaded_reads_per_s",
+        "random reads/s after a preload",
+        |it| Some(it.preloaded_reads_per_s),
+        short,
+    ),
     ("reads_per_s", "random reads/s after a replay, cold", |it| Some(it.reads_per_s), short),
     ("warm_neighbors_per_s", "neighbor reads/s, warm", |it| Some(it.warm_neighbors_per_s), short),
     ("warm_reads_per_s", "repeated random reads/s, warm", |it| Some(it.warm_reads_per_s), short),
