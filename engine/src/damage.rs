@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::format::checkpoint_path;
+use crate::format::{TAIL_PATH, checkpoint_path};
 use crate::types::Position;
 
 /// The first integrity check that on-disk data failed.
@@ -106,6 +106,11 @@ pub enum Proof {
         /// The last frame that was durable when the checkpoint began.
         durable_seq: u64,
     },
+    /// The tail file records that the invalid frame was already durable.
+    Tail {
+        /// The last frame that was durable when the tail file was written.
+        durable_seq: u64,
+    },
     /// `META` records that the invalid frame was durable when the log was closed.
     Closed {
         /// The last frame with data when the log was closed.
@@ -126,6 +131,9 @@ impl fmt::Display for Proof {
                     "a frame in seg/{slot:08x}.seg records that frames up to {durable_seq} were \
                      durable"
                 )
+            }
+            Proof::Tail { durable_seq } => {
+                write!(f, "{TAIL_PATH} records that frames up to {durable_seq} were durable")
             }
             Proof::Closed { durable_seq } => {
                 write!(f, "META records that frames up to {durable_seq} were durable")

@@ -11,11 +11,11 @@
 //! - A background job does one small step per completion, so that `turn` stays short.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::entries::Placement;
-pub(crate) use self::meta::MetaChange;
 use self::meta::MetaUpdates;
 use crate::checkpoint::reserve::{Forecast, Spare};
 use crate::checkpoint::retention::Retained;
@@ -26,10 +26,12 @@ use crate::disk::limited::Limited;
 use crate::disk::owner::Owner;
 use crate::disk::refusal::Refusing;
 use crate::disk::region::RegionWriter;
-use crate::disk::{Class, Completion, Disk, Op, Wake, WriteBuf, WriteSync};
+use crate::disk::{Class, Completion, Disk, Done, Op, Wake, WriteBuf, WriteSync};
 use crate::error::{EngineError, Fault};
 use crate::event::{Event, Status};
-use crate::format::slot_path;
+use crate::format::{TAIL_PATH, slot_path};
+use crate::log::building::LogWrite;
+use crate::log::tail::TailWrite;
 use crate::log::{Acknowledged, Log};
 use crate::mutant::{self, Mutant};
 use crate::reads::{self, Reads};
@@ -46,6 +48,7 @@ use crate::values::writer::ValueLog;
 mod appends;
 mod checkpoints;
 mod entries;
+mod marks;
 mod meta;
 mod space;
 mod values;
@@ -308,7 +311,7 @@ impl<D: Disk> Engine<D> {
     }
 
     fn has_due_job(&self, now_us: u64) -> bool {
-        let is_job = |it: &Completion| !matches!(Owner::of(it.tag), Owner::Frame(_));
+        let is_job = |it: &Completion| !matches!(Owner::of(it.tag), Owner::Frame(_) | Owner::Tail);
         self.completions.iter().any(is_job)
             || self.log.has_sealed()
             || self.slots.ready_for(Purpose::Entries).is_none()
@@ -383,8 +386,8 @@ impl<D: Disk> Engine<D> {
         self.log.forget_locations_upto(index);
     }
 
-    /// Returns the position of the last durable entry, and the sequence number of the last durable
-    /// log write (frame).
+    /// Returns the position of the last durable entry, and the sequence number of the last frame
+    /// that is durable in its slot.
     pub fn durable(&self) -> (Position, u64) {
         (self.log.durable(), self.log.durable_seq())
     }
@@ -397,20 +400,6 @@ impl<D: Disk> Engine<D> {
     /// The size of the entries that are queued, but not yet in a frame.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.log.queued_bytes()
-    }
-
-    /// See [`Log::mark_start`].
-    pub(crate) fn mark_log_start(&mut self) {
-        self.log.mark_start();
-    }
-
-    /// Returns `Some(true)` once the log start is durable, and `Some(false)` if the disk is too
-    /// full to record it.
-    pub(crate) fn is_log_start_durable(&self) -> Option<bool> {
-        if !self.log.lacks_start_mark() {
-            return (!self.log.is_marking_start()).then_some(true);
-        }
-        (self.log.in_flight() == 0 && self.slots.is_exhausted()).then_some(false)
     }
 
     /// Returns the position before the first stored entry.
@@ -497,17 +486,8 @@ impl<D: Disk> Engine<D> {
     ) -> Result<(), Fault> {
         let Completion { tag, result } = completion;
         match Owner::of(tag) {
-            Owner::Frame(seq) => {
-                if let Err(source) = result
-                    && !mutant::is(Mutant::WriteErrorIgnored)
-                {
-                    let slots = self.log.slots_in_use().last().map(slot_path);
-                    let what = format!("write frame {seq} to {}", slots.unwrap_or_default());
-                    return Err(Fault { what, source });
-                }
-                acknowledged.extend(self.log.complete(seq, now_us));
-                Ok(())
-            }
+            Owner::Frame(seq) => self.complete_write(Some(seq), result, now_us, acknowledged),
+            Owner::Tail => self.complete_write(None, result, now_us, acknowledged),
             Owner::Slot => {
                 self.slots.complete(now_us, result, self.log.is_disk_slow(), &mut self.disk)
             }
@@ -552,6 +532,28 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Handles the completion of the log write that ends with frame `seq`, or of the tail file.
+    fn complete_write(
+        &mut self,
+        seq: Option<u64>,
+        result: io::Result<Done>,
+        now_us: u64,
+        acknowledged: &mut Acknowledged,
+    ) -> Result<(), Fault> {
+        if let Err(source) = result
+            && !mutant::is(Mutant::WriteErrorIgnored)
+        {
+            let slot = self.log.slots_in_use().last().map_or_default(slot_path);
+            let what = match seq {
+                Some(seq) => format!("write frame {seq} to {slot}"),
+                None => format!("write {TAIL_PATH}"),
+            };
+            return Err(Fault { what, source });
+        }
+        acknowledged.extend(self.log.complete(seq, now_us));
+        Ok(())
+    }
+
     fn report(&mut self, acknowledged: Acknowledged, events: &mut Vec<Event>) {
         if let Some(write) = acknowledged.write {
             events.push(Event::Durable { write });
@@ -577,6 +579,7 @@ impl<D: Disk> Engine<D> {
             if self.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered)) {
                 events.push(Event::LogStart { log_start: self.log.index().start() });
             }
+            self.log.mark_checkpoint(self.newest_checkpoint_index());
             self.free_slots();
         }
         let has_sent =
@@ -591,7 +594,6 @@ impl<D: Disk> Engine<D> {
     }
 
     fn advance_jobs(&mut self, now_us: u64) {
-        self.advance_meta_change();
         self.retained.advance(now_us, &mut self.disk);
         self.disk.clean_up(now_us);
         let (scrub, mut context) = self.scrub_with_context();
@@ -629,11 +631,27 @@ impl<D: Disk> Engine<D> {
             let mut acknowledged = Acknowledged::default();
             let ready_slot = self.slots.ready_for(self.log.purpose());
             let built =
-                self.log.next_frame(now_us, ready_slot, &mut acknowledged, &mut self.warming);
+                self.log.next_write(now_us, ready_slot, &mut acknowledged, &mut self.warming);
             self.report(acknowledged, events);
             let Some(built) = built else { return has_sent };
-            self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
+            self.submit_log_write(built);
             has_sent = true;
+        }
+    }
+
+    fn submit_log_write(&mut self, write: LogWrite) {
+        match write {
+            LogWrite::Slot(built) => {
+                self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
+            }
+            LogWrite::Tail(TailWrite { file, offset, record }) => {
+                let (buf, sync) = (WriteBuf::Frame(record), WriteSync::Durable);
+                self.disk.submit(
+                    Class::Commit,
+                    Owner::Tail.tag(),
+                    Op::Write { file, offset, buf, sync },
+                );
+            }
         }
     }
 

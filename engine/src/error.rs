@@ -7,7 +7,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::damage::{Check, Damage, FaultyRange};
-use crate::format::{FORMAT_VERSION, FORMAT_VERSION_TOMBSTONES_ENCRYPTED, META_PATH};
+use crate::format::{FORMAT_VERSION, FORMAT_VERSION_MAX, META_PATH, TAIL_PATH};
 use crate::keyring::KeyMismatch;
 use crate::types::{Location, Position};
 
@@ -67,7 +67,7 @@ pub enum OpenError {
     /// `META` was written by another application or in another format version.
     #[error(
         "{dir}/META is not in format version {FORMAT_VERSION} to \
-         {FORMAT_VERSION_TOMBSTONES_ENCRYPTED}, which this release requires; use the release that \
+         {FORMAT_VERSION_MAX}, which this release requires; use the release that \
          wrote it, or an empty directory"
     )]
     MetaForeign {
@@ -119,6 +119,17 @@ pub enum OpenError {
         dir: String,
         /// The number of the missing log file.
         slot: u32,
+    },
+    /// The tail file is missing, or has no valid record.
+    #[error(
+        "{dir}/{TAIL_PATH} is missing or corrupt (it fails its {check} check), so the newest \
+         writes may be lost; restore the file or rebuild this node from its peers"
+    )]
+    TailLost {
+        /// Path of the data directory.
+        dir: String,
+        /// The check that failed.
+        check: Check,
     },
     /// A slot file was truncated or extended externally.
     #[error(

@@ -10,17 +10,19 @@ pub const BLOCK_BYTES: usize = 4096;
 /// The format version recorded in file and segment headers. Any other version is rejected.
 pub const FORMAT_VERSION: u16 = 5;
 
-/// The format version in the `META` of an encrypted directory, which releases without encryption
-/// reject. The directory's other files decrypt to [`FORMAT_VERSION`].
-pub const FORMAT_VERSION_ENCRYPTED: u16 = 6;
-
-/// The format version in the `META` of a directory that may have [tombstones](tombstone_path) and
-/// [TRUNCATE records](RECORD_TRUNCATE). Earlier releases reject it, instead of reporting either as
-/// corruption.
-pub const FORMAT_VERSION_TOMBSTONES: u16 = 7;
-
-/// Like [`FORMAT_VERSION_TOMBSTONES`], for an encrypted directory.
-pub const FORMAT_VERSION_TOMBSTONES_ENCRYPTED: u16 = 8;
+/// The format version in `META` is [`FORMAT_VERSION`] plus the features that the directory uses.
+/// Releases without a feature therefore reject the directory, instead of reporting corruption.
+///
+/// With this feature, the directory's other files are encrypted.
+pub const FEATURE_ENCRYPTED: u16 = 1;
+/// The directory may have [tombstones](tombstone_path) and [TRUNCATE records](RECORD_TRUNCATE).
+pub const FEATURE_TOMBSTONES: u16 = 2;
+/// The directory has a [tail file](TAIL_PATH), and may have [packed frames](FRAME_FLAG_PACKED) and
+/// TRUNCATE records.
+pub const FEATURE_TAIL: u16 = 4;
+/// The format version in the `META` of a directory with all features.
+pub const FORMAT_VERSION_MAX: u16 =
+    FORMAT_VERSION + FEATURE_ENCRYPTED + FEATURE_TOMBSTONES + FEATURE_TAIL;
 
 /// The base-2 logarithm of [`BLOCK_BYTES`], as recorded in file headers.
 pub const ALIGN_SHIFT: u8 = 12;
@@ -79,6 +81,21 @@ pub const FRAME_KIND_VALUES: u8 = 3;
 /// A flag in the header of a log write (frame). It is set if the frame replaced log entries or
 /// reset the log.
 pub const FRAME_FLAG_REPLACES: u8 = 1;
+/// A flag in the header of a frame of one block, whose payloads are stored backwards from its end.
+pub const FRAME_FLAG_PACKED: u8 = 2;
+
+/// The magic number at the start of a record in the tail file.
+pub const TAIL_MAGIC: [u8; 4] = *b"HFTL";
+/// The size of the header of a record in the tail file.
+pub const TAIL_HEADER_BYTES: usize = 64;
+/// The number of records in the tail file, which are overwritten in rotation.
+pub const TAIL_PLACES: u64 = 3;
+/// The space for one record in the tail file.
+pub const TAIL_PLACE_BYTES: usize = 2 * BLOCK_BYTES;
+/// The size of the tail file.
+pub const TAIL_BYTES: usize = 3 * TAIL_PLACE_BYTES;
+/// The maximum size of the metadata of a [`crate::Wal`].
+pub const METADATA_BYTES_MAX: usize = 4_000;
 
 /// The size of one row in the record table of a log write (frame). Each row describes one record.
 pub const RECORD_HEADER_BYTES: usize = 32;
@@ -100,7 +117,7 @@ pub const RECORD_REPAIR: u8 = 5;
 /// that store values outside log entries.
 pub const RECORD_VALUES: u8 = 6;
 /// The kind of a TRUNCATE record: the entries after the record's position are removed. It requires
-/// [`FORMAT_VERSION_TOMBSTONES`].
+/// [`FEATURE_TOMBSTONES`] or [`FEATURE_TAIL`].
 pub const RECORD_TRUNCATE: u8 = 7;
 /// The size of the header before each key and value in a VALUES record. It holds both lengths and
 /// the value's checksum.
@@ -132,6 +149,9 @@ pub const CHECKPOINT_BLOCK_MAGIC: [u8; 4] = *b"HFCB";
 pub const SLOT_DIR: &str = "seg";
 /// The subdirectory that contains the checkpoints.
 pub const CHECKPOINT_DIR: &str = "ckpt";
+/// The file that holds the newest small writes. It is beside the slots, which may be on a device of
+/// their own.
+pub const TAIL_PATH: &str = "seg/TAIL";
 /// The file that reserves space for the next checkpoint. Its content is arbitrary.
 pub const SPARE_PATH: &str = "ckpt/spare.tmp";
 /// The file that records the directory's identity.
@@ -170,6 +190,8 @@ pub fn part_path(index: u64, part: u32) -> String {
 const _: () = assert!(BLOCK_BYTES == 1 << ALIGN_SHIFT);
 const _: () = assert!(FRAME_HEADER_BYTES.is_multiple_of(RECORD_HEADER_BYTES));
 const _: () = assert!(RECORD_HEADER_BYTES.is_multiple_of(RECORD_ALIGN_BYTES));
+const _: () = assert!(TAIL_BYTES as u64 == TAIL_PLACES * TAIL_PLACE_BYTES as u64);
+const _: () = assert!(TAIL_HEADER_BYTES + METADATA_BYTES_MAX + BLOCK_BYTES <= TAIL_PLACE_BYTES);
 const _: () = assert!(META_HEADER_BYTES <= BLOCK_BYTES);
 const _: () = assert!(CHECKPOINT_BLOCK_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(SLOT_BYTES_MAX / 4 <= u32::MAX as u64);

@@ -67,6 +67,7 @@ fn frame_header() -> FrameHeader {
         record_count: 0,
         kind: FrameKind::Data,
         replaces: true,
+        is_packed: false,
         hard_state: HardState { term: 4, vote: 1 },
         first_index: 0,
         last: Position { index: 20, term: 4 },
@@ -112,6 +113,14 @@ fn check(name: &str, bytes: &[u8]) {
     let block = document.split(&format!("```hex {name}\n")).nth(1).unwrap();
     let shown = block.split("```").next().unwrap();
     assert_eq!(shown, dump(bytes), "the documented dump does not match {name}");
+}
+
+/// Returns a golden file that only earlier releases write, and checks its hex dump.
+fn golden(name: &str) -> Vec<u8> {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    let bytes = fs::read(root.join("tests/golden").join(name)).unwrap();
+    check(name, &bytes);
+    bytes
 }
 
 fn document() -> String {
@@ -195,13 +204,9 @@ fn commit_mark_matches_golden_bytes_and_is_valid_only_in_its_frame() {
 }
 
 #[test]
-fn start_mark_matches_golden_bytes_and_is_valid_only_in_its_frame() {
-    let (tag, mut frame) = (LogTag::of(LOG_ID), vec![0xFF; BLOCK_BYTES]);
-    let mut header = FrameHeader { kind: FrameKind::Note, replaces: false, ..frame_header() };
-    let (checksum, start) = (encode(tag, &mut header, &[], &mut frame), PREV.last);
-    assert_eq!(start_mark::decode(tag, &header, checksum, &frame), None);
-    start_mark::encode(tag, &header, checksum, start, &mut frame);
-    check("start-mark.bin", &frame);
+fn golden_start_mark_is_valid_only_in_its_frame() {
+    let (tag, frame, start) = (LogTag::of(LOG_ID), golden("start-mark.bin"), PREV.last);
+    let (header, checksum) = FrameHeader::decode(tag, &frame).unwrap();
     assert_eq!(start_mark::decode(tag, &header, checksum, &frame), Some(start));
     assert_eq!(start_mark::decode(tag, &header, checksum ^ 1, &frame), None);
     assert_eq!(start_mark::decode(tag, &frame_header(), checksum, &frame), None);
@@ -222,14 +227,14 @@ fn truncate_frame_matches_golden_bytes() {
 }
 
 #[test]
-fn metadata_of_a_wal_matches_golden_bytes() {
-    let stored = meta::private::encode(b"voted for node 2");
-    check("metadata.bin", &stored);
-    assert_eq!(meta::private::decode(&stored), b"voted for node 2");
+fn golden_metadata_of_a_wal_without_a_tail_file_is_decoded() {
+    assert_eq!(meta::private::decode(&golden("metadata.bin")), b"voted for node 2");
     let mut disk = Encrypted::new(SimDisk::new(1, SimFaults::none()).handle());
     let keyring = TestKeyring::of(&[1]);
     disk.set_cipher(keyring.unlock(&keyring.generate().unwrap()).unwrap().cipher);
-    check("metadata-encrypted.bin", &disk.encrypt_meta(stored));
+    let mut stored = golden("metadata-encrypted.bin");
+    disk.decrypt_meta(&mut stored);
+    assert_eq!(stored, golden("metadata.bin"));
 }
 
 #[test]
@@ -402,9 +407,11 @@ fn documented_meta_layout_matches_code() {
     let key = WrappedKey { id: KeyId([0x1D; 8]), bytes: [0xAB; WRAPPED_KEY_BYTES] };
     for (format, data_key, closed_seq, file_name) in [
         (FORMAT_VERSION, None, 0, None),
-        (FORMAT_VERSION_ENCRYPTED, Some(key), 0, Some("encrypted-meta.bin")),
-        (FORMAT_VERSION_TOMBSTONES, None, 4_711, Some("tombstones-meta.bin")),
-        (FORMAT_VERSION_TOMBSTONES_ENCRYPTED, Some(key), 4_711, None),
+        (6, Some(key), 0, Some("encrypted-meta.bin")),
+        (7, None, 4_711, Some("tombstones-meta.bin")),
+        (8, Some(key), 4_711, None),
+        (9, None, 4_711, None),
+        (FORMAT_VERSION_MAX, Some(key), 4_711, None),
     ] {
         let meta = Meta {
             format,

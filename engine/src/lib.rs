@@ -78,6 +78,7 @@ mod report;
 mod scrub;
 mod segment;
 mod space_level;
+mod tail;
 pub mod tree;
 mod types;
 mod values;

@@ -20,9 +20,9 @@ use crate::disk::blocking::Blocking;
 use crate::disk::{Op, WriteBuf, WriteSync};
 use crate::error::OpenError;
 use crate::format::{
-    ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED,
-    FORMAT_VERSION_TOMBSTONES_ENCRYPTED, META_APPLICATION_BYTES_MAX, META_HEADER_BYTES, META_MAGIC,
-    META_PATH, META_TEMPORARY_PATH,
+    ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FEATURE_ENCRYPTED, FORMAT_VERSION,
+    FORMAT_VERSION_MAX, META_APPLICATION_BYTES_MAX, META_HEADER_BYTES, META_MAGIC, META_PATH,
+    META_TEMPORARY_PATH,
 };
 use crate::keyring::{KeyId, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::mutant::{self, Mutant};
@@ -81,7 +81,7 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
 }
 
 fn is_encrypted(format: u16) -> bool {
-    matches!(format, FORMAT_VERSION_ENCRYPTED | FORMAT_VERSION_TOMBSTONES_ENCRYPTED)
+    (format - FORMAT_VERSION) & FEATURE_ENCRYPTED != 0
 }
 
 /// Returns whether `meta` is too large for the `META` file to hold a redundant second copy.
@@ -157,7 +157,7 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let (fields, rest) = checked.split_at_checked(META_HEADER_BYTES - 12)?;
     let reader = &mut Cursor::new(fields);
     let format = reader.u16()?;
-    let is_known = (FORMAT_VERSION..=FORMAT_VERSION_TOMBSTONES_ENCRYPTED).contains(&format);
+    let is_known = (FORMAT_VERSION..=FORMAT_VERSION_MAX).contains(&format);
     if !is_known || (reader.u8()?, reader.u8()?) != (ALIGN_SHIFT, CHECKSUM_CRC32_IEEE) {
         return Some(Err(MetaError::OtherVersion));
     }
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn meta_of_another_version_is_not_corruption() {
         let mut file = encode(&meta(b"abc"));
-        file.as_mut_slice()[12] += 4;
+        file.as_mut_slice()[12] += 8;
         seal(file.as_mut_slice());
         assert_eq!(decode(file.as_slice()), Err(MetaError::OtherVersion));
     }

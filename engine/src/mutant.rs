@@ -41,6 +41,16 @@ mutants! {
     /// An idle log does not write a NOTE frame, so its last write is never recorded as durable
     /// (pitfall P12).
     NoNote,
+    /// Changed marks are written to the tail file only once, so corruption can undo them (pitfall
+    /// P12).
+    MarksWrittenOnce,
+    /// A write of the tail file omits the open frame before that frame is durable in its slot
+    /// (pitfall P10).
+    OpenFrameDropped,
+    /// Recovery replaces a corrupt frame with its older version from the tail file (pitfall P12).
+    StaleFrameRestored,
+    /// Opening does not write the frame from the tail file to its slot (pitfall P5).
+    FrameNotPlaced,
     /// The engine keeps writing to files that the next start will not find (pitfall P9).
     MissingFilesIgnored,
     /// A failed write is treated as successful (pitfall P4).

@@ -1,6 +1,11 @@
 //! Recognizes the names of log files and checkpoints, which [`crate::format`] builds.
 
-use crate::format::{CHECKPOINT_DIR, SLOT_DIR, SPARE_PATH};
+use crate::format::{CHECKPOINT_DIR, SLOT_DIR, SPARE_PATH, TAIL_PATH};
+
+/// Whether `name`, in the directory of the slots, is the tail file.
+pub(crate) fn is_tail(name: &str) -> bool {
+    TAIL_PATH.split_once('/') == Some((SLOT_DIR, name))
+}
 
 pub(crate) enum SlotName {
     Slot,

@@ -37,12 +37,14 @@ use crate::format::{
 };
 use crate::log::Log;
 use crate::log::recovery::{RecoveredLog, RecoveryInput, recover};
+use crate::log::tail::TailFile;
 use crate::meta;
 use crate::mutant::{self, Mutant};
 use crate::names::{CheckpointName, checkpoint_name};
 use crate::options::Options;
 use crate::report::{Recovered, Report};
 use crate::segment::slots::SlotTable;
+use crate::tail::TailRecord;
 use crate::types::{CheckpointInfo, Identity, Meta, ValueSlots};
 use crate::values::cleaner::schedule::Cleaning;
 use crate::values::writer::ValueLog;
@@ -51,6 +53,7 @@ pub(crate) mod inspect;
 pub(crate) mod reset;
 mod slot_files;
 mod slots;
+mod tail;
 pub(crate) mod unlock;
 
 /// The result of opening a directory.
@@ -116,9 +119,13 @@ pub fn open_with<D: Disk>(
     let dir = opening.dir.clone();
     opening.make_dirs()?;
     let mut files = opening.slots(&meta)?;
+    let tail = opening.tail(&meta)?;
     let checkpoints = opening.checkpoints(&meta, sink)?;
     opening.check_referenced_slots(&files, &checkpoints)?;
-    let (log, copies) = opening.recover(&meta, &files, &checkpoints, &options)?;
+    let record = tail.as_ref().map(|found| &found.tail.record);
+    let (mut log, copies) = opening.recover(&meta, &files, record, &checkpoints, &options)?;
+    let tail = tail.map(|found| opening.settle_tail(&meta, &files, &log, found)).transpose()?;
+    log.restored = None;
     let newest = checkpoints.newest();
     let retained = opening.clean_up(checkpoints, &log)?;
     let unemptied = opening.clean_up_tombstones(&meta)?;
@@ -135,8 +142,13 @@ pub fn open_with<D: Disk>(
     }
     let recovered = recovered(created, &log, newest, report);
     let slots = SlotTable::new(&files, tombstones, &options);
-    let parts = assemble(meta, options, log, slots, retained);
-    Ok(Opened { engine: Engine::new(disk, dir, Parts { spare, copies, ..parts }), recovered })
+    let needs_tail = options.keeps_marks && tail.is_none();
+    let parts = assemble(meta, options, log, tail, slots, retained);
+    let mut engine = Engine::new(disk, dir, Parts { spare, copies, ..parts });
+    if needs_tail {
+        engine.add_tail_file_now()?;
+    }
+    Ok(Opened { engine, recovered })
 }
 
 /// Like [`open`], but modifies nothing, and returns an engine that only serves reads. The directory
@@ -161,12 +173,15 @@ pub(crate) fn open_read_only<D: Disk>(
     } else {
         (opening.slots(&meta)?, opening.checkpoints(&meta, &mut DiscardSink)?)
     };
-    let (log, _) = opening.recover(&meta, &files, &checkpoints, &options)?;
+    let tail = opening.tail(&meta)?.map(|found| found.tail);
+    let record = tail.as_ref().map(|tail| &tail.record);
+    let (log, _) = opening.recover(&meta, &files, record, &checkpoints, &options)?;
     let corrupt = checkpoints.bad.iter().map(|(index, check)| (checkpoint_path(*index), *check));
     let report = Report { quarantined: corrupt.collect(), ..opening.report };
     let recovered = recovered(false, &log, checkpoints.newest(), report);
     let slots = SlotTable::new(&files, opening.tombstones, &options);
-    let parts = assemble(meta, options, log, slots, Retained::new(checkpoints.good, Vec::new()));
+    let parts =
+        assemble(meta, options, log, tail, slots, Retained::new(checkpoints.good, Vec::new()));
     Ok(Opened { engine: Engine::new(disk, dir, Parts { is_read_only: true, ..parts }), recovered })
 }
 
@@ -175,13 +190,17 @@ fn assemble(
     meta: Meta,
     options: Options,
     log: RecoveredLog,
+    tail: Option<TailFile>,
     mut slots: SlotTable,
     retained: Retained,
 ) -> Parts {
     slots.set_blank(&log.blank);
     let cleaning = Cleaning::new(meta.log_id, &options);
     let (values_number, epoch) = (log.values_number, log.epoch + 1);
-    let log = Log::new(meta.log_id, options, log);
+    let mut log = Log::new(meta.log_id, options, log);
+    if let Some(tail) = tail {
+        log.use_tail_file(tail);
+    }
     let values =
         ValueLog::new(meta.log_id, log.options(), values_number, epoch, &log.shared_frames());
     let (spare, copies) = (Spare::new(None), Copies::new());
@@ -228,6 +247,7 @@ struct Opening<'a> {
     tombstones: BTreeSet<u32>,
     /// Whether the preallocated file that reserves space for the next checkpoint exists.
     has_spare: bool,
+    has_tail_file: bool,
     /// The replacement for a `META` that has only one intact copy, whose data key is not wrapped
     /// with the keyring's first key, or whose format version does not allow the tombstones.
     next_meta: Option<Meta>,
@@ -274,6 +294,7 @@ impl<'a> Opening<'a> {
             unfinished: Vec::new(),
             tombstones: BTreeSet::new(),
             has_spare: false,
+            has_tail_file: false,
             next_meta: None,
         }
     }
@@ -517,6 +538,7 @@ impl Opening<'_> {
         &mut self,
         meta: &Meta,
         files: &Files,
+        tail: Option<&TailRecord>,
         checkpoints: &Checkpoints,
         options: &Options,
     ) -> Result<(RecoveredLog, Copies), OpenError> {
@@ -529,6 +551,8 @@ impl Opening<'_> {
             checkpoints: &infos,
             held: checkpoints.held(),
             closed_seq: meta.closed_seq,
+            tail,
+            keeps_marks: options.keeps_marks,
             has_returned: meta.may_have_tombstones() || !self.tombstones.is_empty(),
             on_damage: options.on_damage,
             marked_kind: options.marked_kind,

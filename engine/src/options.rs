@@ -85,6 +85,9 @@ pub struct Options {
     /// Limit on the total size of the directory's files; 0 means no limit. Reaching it behaves like
     /// a full file system.
     pub space_bytes_max: u64,
+    /// Whether the directory always has a tail file, which records the log start, the newest
+    /// checkpoint and the caller's metadata. A [`crate::Wal`] needs that, because it has no peers.
+    pub keeps_marks: bool,
     /// How recovery handles corrupt entries.
     pub on_damage: OnDamage,
     /// Whether opening skips the log that the newest checkpoint covers, and the free log files that
@@ -139,6 +142,7 @@ impl Default for Options {
             slots_to_free: 2,
             slots_to_keep: 2,
             space_bytes_max: 0,
+            keeps_marks: false,
             on_damage: OnDamage::Refuse,
             defers_verification: false,
             defers_replay: false,

@@ -582,10 +582,12 @@ impl EntryRead {
         if let Some((first, last)) = records.first().zip(records.last()) {
             self.seek_steps = 0;
             // The payloads share one allocation, which holds neither padding nor other frames.
-            let payloads = Bytes::copy_from_slice(&bytes[first.start..last.start + last.bytes]);
+            let offset = first.start.min(last.start);
+            let end = (first.start + first.bytes).max(last.start + last.bytes);
+            let payloads = Bytes::copy_from_slice(&bytes[offset..end]);
             for &&Record { kind, at, start, bytes, .. } in &records {
                 let (RecordKind::Entry(kind) | RecordKind::Repair(kind)) = kind else { continue };
-                let payload = payloads.slice(start - first.start..start - first.start + bytes);
+                let payload = payloads.slice(start - offset..start - offset + bytes);
                 self.entries.push(Entry { index: at.index, term: at.term, kind, payload });
             }
         }

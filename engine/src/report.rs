@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::damage::{Check, FaultyRange, Hole, HoleFate, TornTail};
+use crate::format::TAIL_PATH;
 use crate::types::{CheckpointInfo, Entry, HardState, Position};
 
 /// The state recovered from a directory. All of it is durable.
@@ -56,6 +57,9 @@ pub struct Report {
     /// Set if one of the two copies in `META` was corrupt; names the check that failed. Recovery
     /// used the other copy and rewrote the file.
     pub meta_damage: Option<Check>,
+    /// Set if a record of the tail file was corrupt; names the check that failed. Recovery used
+    /// another record.
+    pub tail_damage: Option<Check>,
     /// The corrupt checkpoints that recovery renamed and kept for inspection. Each item is the new
     /// path and the check that failed.
     pub quarantined: Vec<(String, Check)>,
@@ -74,6 +78,7 @@ impl Report {
         !self.holes.is_empty()
             || !self.quarantined.is_empty()
             || self.meta_damage.is_some()
+            || self.tail_damage.is_some()
             || self.lost_segment.is_some()
     }
 }
@@ -103,6 +108,9 @@ impl fmt::Display for Report {
         }
         if let Some(check) = self.meta_damage {
             write!(f, "; META is corrupt ({check}) and was read from its second copy")?;
+        }
+        if let Some(check) = self.tail_damage {
+            write!(f, "; a record of {TAIL_PATH} is corrupt ({check})")?;
         }
         for (path, check) in &self.quarantined {
             write!(f, "; corrupt checkpoint kept as {path} ({check})")?;

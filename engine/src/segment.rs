@@ -15,6 +15,7 @@ pub(crate) mod commit_mark;
 pub(crate) mod frame;
 pub(crate) mod header;
 pub(crate) mod kind;
+pub(crate) mod open_frame;
 pub(crate) mod pins;
 pub(crate) mod read_buffer;
 pub(crate) mod reader;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::keyring::WrappedKey;
 
 use crate::format::{
-    CHECKPOINT_SLOT_BYTES, CHECKPOINT_SLOTS_ALIGN_BYTES, FORMAT_VERSION_TOMBSTONES,
-    FORMAT_VERSION_TOMBSTONES_ENCRYPTED, RECORD_ALIGN_BYTES, SLOT_BYTES_MAX,
+    CHECKPOINT_SLOT_BYTES, CHECKPOINT_SLOTS_ALIGN_BYTES, FEATURE_TAIL, FEATURE_TOMBSTONES,
+    FORMAT_VERSION, RECORD_ALIGN_BYTES, SLOT_BYTES_MAX,
 };
 
 /// One entry of the log by index and term. (0, 0) is the position before the first entry.
@@ -243,16 +243,27 @@ pub struct Meta {
 impl Meta {
     /// Whether the format version allows log files to be returned to the file system.
     pub(crate) fn may_have_tombstones(&self) -> bool {
-        self.format >= FORMAT_VERSION_TOMBSTONES
+        self.has_feature(FEATURE_TOMBSTONES)
+    }
+
+    /// Whether the directory has a tail file.
+    pub fn has_tail_file(&self) -> bool {
+        self.has_feature(FEATURE_TAIL)
     }
 
     /// Raises the format version, so that log files may be returned to the file system.
     pub(crate) fn allowing_tombstones(self) -> Meta {
-        let format = match self.data_key {
-            Some(_) => FORMAT_VERSION_TOMBSTONES_ENCRYPTED,
-            None => FORMAT_VERSION_TOMBSTONES,
-        };
-        Meta { format, ..self }
+        self.with_feature(FEATURE_TOMBSTONES, true)
+    }
+
+    pub(crate) fn has_feature(&self, feature: u16) -> bool {
+        (self.format - FORMAT_VERSION) & feature != 0
+    }
+
+    /// Changes the format version, so that it states whether the directory uses `feature`.
+    pub(crate) fn with_feature(self, feature: u16, is_used: bool) -> Meta {
+        let others = (self.format - FORMAT_VERSION) & !feature;
+        Meta { format: FORMAT_VERSION + others + if is_used { feature } else { 0 }, ..self }
     }
 }
 

@@ -140,7 +140,7 @@ pub use self::read_only::ReadOnly;
 pub use crate::disk::open::Backend;
 
 /// The maximum size of the value of [`Wal::set_metadata`]: 4,000 bytes.
-pub const METADATA_BYTES_MAX: usize = crate::meta::private::BYTES_MAX;
+pub const METADATA_BYTES_MAX: usize = crate::format::METADATA_BYTES_MAX;
 
 /// The node ID in the directory of every `Wal`, which distinguishes it from that of a Raft node.
 pub(crate) const NODE: u64 = u64::MAX;
@@ -337,11 +337,18 @@ impl Wal {
     ///
     /// The log keeps the freed files that a steady load would need again, and returns the others to
     /// the file system.
-    ///
-    /// If one large batch has filled the log to its last block and the trim frees no file, the call
-    /// gives [`Error::Full`]. The entries can then reappear after a restart.
     pub fn trim(&self) -> Result<(), Error> {
         self.own_log()?.trim()
+    }
+
+    /// Durably discards the entries before `first`, which needs no checkpoint. If those entries are
+    /// not durable yet, this syncs first. The call does nothing if they are already discarded.
+    ///
+    /// It takes one write, which it shares with other threads, and also works on a full log. If the
+    /// newest checkpoint has a state, the entries after it stay, and the call gives
+    /// [`Error::NotCheckpointed`].
+    pub fn trim_before(&self, first: u64) -> Result<(), Error> {
+        self.own_log()?.trim_before(first)
     }
 
     /// Syncs, and then durably removes the entries after `last`. The next entry gets the index
@@ -370,8 +377,8 @@ impl Wal {
     /// Atomically and durably replaces the metadata: one value of up to [`METADATA_BYTES_MAX`]
     /// bytes that no other call changes, such as a vote or a consumer's position.
     ///
-    /// The call takes two flushes, and also works on a full log. It syncs no entries, so sync first
-    /// if the value must not become durable before them.
+    /// The call takes one write, which it shares with other threads, and also works on a full log.
+    /// It syncs no entries, so sync first if the value must not become durable before them.
     pub fn set_metadata(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
         self.own_log()?.set_metadata(value.as_ref())
     }

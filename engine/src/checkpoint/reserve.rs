@@ -219,7 +219,7 @@ impl Spare {
 
     /// Like [`Spare::shrink`], but does not block. The file counts as
     /// [growing](Spare::is_growing) until the space is free.
-    pub(crate) fn begin_shrink(&mut self, bytes: u64, disk: &mut dyn Disk) -> bool {
+    fn begin_shrink(&mut self, bytes: u64, disk: &mut dyn Disk) -> bool {
         let State::Ready(from @ SpareFile { bytes: 1.., .. }) = self.state else { return false };
         let bytes = from.bytes.saturating_sub(bytes);
         self.state = State::Growing { from, bytes };

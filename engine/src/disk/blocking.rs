@@ -136,6 +136,7 @@ impl<'a> Blocking<'a> {
                     self.completed.insert(number, completion.result);
                 }
                 Owner::Frame(_)
+                | Owner::Tail
                 | Owner::Slot
                 | Owner::ZeroFill
                 | Owner::Checkpoint(..)

@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 
 use crate::buffer::FramePool;
 use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, WriteBuf, forward_queries};
-use crate::format::{BLOCK_BYTES, CHECKPOINT_DIR, META_PATH, META_TEMPORARY_PATH, SLOT_DIR};
+use crate::format::{
+    BLOCK_BYTES, CHECKPOINT_DIR, META_PATH, META_TEMPORARY_PATH, SLOT_DIR, TAIL_PATH,
+};
 use crate::keyring::Cipher;
 use crate::mutant::{self, Mutant};
 use crate::names::{CheckpointName, checkpoint_name, slot_number};
@@ -28,6 +30,8 @@ const BLANK_SECTOR: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
 /// The cipher tweak for the application data in `META`. It uses an impossible slot number, so it
 /// differs from the tweak of every log block.
 const META_TWEAK: u128 = (u64::MAX as u128) << 64;
+/// The slot number in the tweaks of the tail file, which is impossible too.
+const TAIL_NUMBER: u64 = u64::MAX - 1;
 
 /// A disk that encrypts its files once it has a cipher.
 pub(crate) struct Encrypted<D> {
@@ -54,17 +58,8 @@ impl<D: Disk> Encrypted<D> {
         });
     }
 
-    /// Encrypts application data for `META`, if the disk has a cipher.
-    ///
-    /// Requires: the length is a multiple of 16 from 16 to 4,096.
-    pub(crate) fn encrypt_meta(&mut self, plaintext: Vec<u8>) -> Vec<u8> {
-        let Some(encryption) = &mut self.encryption else { return plaintext };
-        let mut ciphertext = vec![0; plaintext.len()];
-        encryption.cipher.get_mut().encrypt(META_TWEAK, &plaintext, &mut ciphertext);
-        ciphertext
-    }
-
-    /// The inverse of [`Encrypted::encrypt_meta`]. Data of any other length stays unchanged.
+    /// Decrypts application data from `META`, if the disk has a cipher. Data stays unchanged unless
+    /// its length is a multiple of 16 from 16 to 4,096.
     pub(crate) fn decrypt_meta(&mut self, data: &mut [u8]) {
         let is_unit = (16..=BLOCK_BYTES).contains(&data.len()) && data.len().is_multiple_of(16);
         if let Some(encryption) = self.encryption.as_mut().filter(|_| is_unit) {
@@ -127,6 +122,7 @@ impl Storage {
             Some((CHECKPOINT_DIR, _)) if mutant::is(Mutant::CheckpointNotEncrypted) => {
                 return Storage::Plaintext;
             }
+            Some(_) if path == TAIL_PATH => Some(tweak_of(0, TAIL_NUMBER)),
             Some((SLOT_DIR, name)) => slot_number(name).map(|(slot, _)| tweak_of(0, slot.into())),
             Some((CHECKPOINT_DIR, name)) => checkpoint_name(name).and_then(|name| match name {
                 CheckpointName::Durable(index) => Some(tweak_of(1, index)),

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rustix::fs::{self, Stat};
 use rustix::io::Errno;
 
-use crate::format::{CHECKPOINT_DIR, META_PATH, SLOT_DIR};
+use crate::format::{CHECKPOINT_DIR, META_PATH, SLOT_DIR, TAIL_PATH};
 use crate::names::{CheckpointName, SlotName, checkpoint_name, slot_number};
 
 /// The device and inode number, which identify a file or directory regardless of its path.
@@ -133,7 +133,8 @@ fn is_needed(path: &str) -> bool {
             matches!(checkpoint_name(name), Some(CheckpointName::Durable(_)))
         }
         Some((SLOT_DIR, name)) => {
-            matches!(slot_number(name), Some((_, SlotName::Slot | SlotName::Tombstone)))
+            path == TAIL_PATH
+                || matches!(slot_number(name), Some((_, SlotName::Slot | SlotName::Tombstone)))
         }
         Some(_) => false,
     }

@@ -10,6 +10,8 @@ use crate::types::CheckpointOrigin;
 pub(crate) enum Owner {
     /// The write of the log frame with this sequence number.
     Frame(u64),
+    /// A write of the tail file.
+    Tail,
     /// A step of preallocating a new log file (slot).
     Slot,
     /// An operation of a checkpoint writer. The fields are the kind of checkpoint being written and
@@ -60,6 +62,7 @@ impl Owner {
             Owner::Spare => (11, 0),
             Owner::Checkpoint(CheckpointOrigin::Part, step) => (12, step),
             Owner::Warming => (13, 0),
+            Owner::Tail => (14, 0),
             Owner::ZeroFill => (20, 0),
             Owner::Returning => (21, 0),
             Owner::Meta => (22, 0),
@@ -85,6 +88,7 @@ impl Owner {
             11 => Owner::Spare,
             12 => Owner::Checkpoint(CheckpointOrigin::Part, number),
             13 => Owner::Warming,
+            14 => Owner::Tail,
             20 => Owner::ZeroFill,
             21 => Owner::Returning,
             22 => Owner::Meta,
@@ -102,6 +106,7 @@ mod tests {
     fn owner_round_trips_through_tag() {
         for owner in [
             Owner::Frame(7),
+            Owner::Tail,
             Owner::Slot,
             Owner::Checkpoint(CheckpointOrigin::Local, 3),
             Owner::Checkpoint(CheckpointOrigin::Installed, 4),

@@ -134,7 +134,7 @@ impl<D: Disk> Refusing<D> {
         if !result.as_ref().is_err_and(is_full) {
             return true;
         }
-        let is_frame = matches!(Owner::of(*tag), Owner::Frame(_) | Owner::Values);
+        let is_frame = matches!(Owner::of(*tag), Owner::Frame(_) | Owner::Tail | Owner::Values);
         let Some(exception) = exception.or(is_frame.then_some(Exception::Fatal)) else {
             return true;
         };

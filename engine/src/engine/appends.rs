@@ -31,9 +31,9 @@ impl<D: Disk> Engine<D> {
     /// Queues the write with the number `write`, which removes the entries after `at`.
     ///
     /// Requires: `at` is before the last entry and not before the newest checkpoint, and the
-    /// [format version is raised](super::MetaChange::RaiseFormat).
+    /// directory has a tail file.
     pub(crate) fn truncate(&mut self, write: u64, at: Position) {
-        assert!(self.meta.may_have_tombstones());
+        assert!(self.meta.has_tail_file());
         assert!(self.retained.newest().is_none_or(|newest| newest.at.index <= at.index));
         self.log.truncate(write, at);
     }

@@ -11,7 +11,7 @@ use crate::disk::owner::Owner;
 use crate::disk::{Completion, Disk, Done, FILE_METADATA_BYTES, RETRY_US};
 use crate::error::{EngineError, Fault, OpenError};
 use crate::format::META_APPLICATION_BYTES_MAX;
-use crate::meta::{self, private, update::Progress, update::Update};
+use crate::meta::{self, update::Progress, update::Update};
 use crate::types::Meta;
 
 /// The state of the non-blocking updates of `META`.
@@ -22,30 +22,12 @@ pub(super) struct MetaUpdates {
     retry_at_us: Option<u64>,
     /// Whether the caller has announced a shutdown.
     is_closing: bool,
-    request: Option<Request>,
-}
-
-/// A change of `META` for which the caller waits without blocking.
-#[derive(Debug)]
-pub(crate) enum MetaChange {
-    /// Replaces the [private value](Engine::private_value), which has at most
-    /// [`private::BYTES_MAX`] bytes.
-    PrivateValue(Vec<u8>),
-    /// Raises the format version, which allows truncations.
-    RaiseFormat,
-}
-
-/// The progress of a [`MetaChange`]. On a full disk, it borrows space once and tries again.
-#[derive(Debug)]
-enum Request {
-    Waiting { change: MetaChange, may_borrow: bool },
-    Running { change: MetaChange, may_borrow: bool },
-    Ended(Result<(), EngineError>),
 }
 
 impl MetaUpdates {
-    pub(super) fn is_changing(&self) -> bool {
-        matches!(self.request, Some(Request::Waiting { .. } | Request::Running { .. }))
+    /// Requires: no update is in progress.
+    pub(super) fn begin(&mut self, update: Update) {
+        assert!(self.running.replace(update).is_none());
     }
 
     /// Announces a shutdown, which tries once to record the end of the log.
@@ -99,65 +81,6 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Starts a change of `META` in the next turn. The result of an earlier change is discarded.
-    pub(crate) fn change_meta(&mut self, change: MetaChange) {
-        self.meta_updates.request = Some(Request::Waiting { change, may_borrow: true });
-    }
-
-    /// Returns the result of the last [`Engine::change_meta`], once it is known and the spare file
-    /// has taken back the space that it lent.
-    pub(crate) fn meta_change_result(&self) -> Option<Result<(), EngineError>> {
-        let Some(Request::Ended(result)) = &self.meta_updates.request else { return None };
-        (!self.spare.is_growing()).then(|| result.clone())
-    }
-
-    /// Returns the application metadata that [`MetaChange::PrivateValue`] has stored. Unlike the
-    /// rest of `META`, it is encrypted in an encrypted directory.
-    pub(crate) fn private_value(&mut self) -> Vec<u8> {
-        let mut stored = self.meta.application.clone();
-        self.disk.inner().decrypt_meta(&mut stored);
-        private::decode(&stored).to_vec()
-    }
-
-    pub(super) fn advance_meta_change(&mut self) {
-        let may_start = self.meta_updates.running.is_none()
-            && !self.spare.is_growing()
-            && !self.health().is_missing_files;
-        let is_due = |it: &mut Request| may_start && matches!(it, Request::Waiting { .. });
-        let Some(Request::Waiting { change, may_borrow }) =
-            self.meta_updates.request.take_if(is_due)
-        else {
-            return;
-        };
-        let meta = match &change {
-            MetaChange::PrivateValue(value) => {
-                let application = self.disk.inner().encrypt_meta(private::encode(value));
-                Meta { application, ..self.meta.clone() }
-            }
-            MetaChange::RaiseFormat => self.meta.clone().allowing_tombstones(),
-        };
-        self.meta_updates.running = Some(Update::begin(meta, &mut self.disk));
-        self.meta_updates.request = Some(Request::Running { change, may_borrow });
-    }
-
-    /// Handles the end of an update of `META`, if the caller's [`MetaChange`] had started it. After
-    /// a first failure, borrows space from the spare file and tries again.
-    fn end_meta_change(&mut self, is_durable: bool) {
-        let request = &mut self.meta_updates.request;
-        let Some(Request::Running { change, may_borrow }) =
-            request.take_if(|it| matches!(it, Request::Running { .. }))
-        else {
-            return;
-        };
-        *request = Some(if is_durable {
-            Request::Ended(Ok(()))
-        } else if may_borrow && self.spare.begin_shrink(FILE_METADATA_BYTES, &mut self.disk) {
-            Request::Waiting { change, may_borrow: false }
-        } else {
-            Request::Ended(Err(EngineError::NoSpace))
-        });
-    }
-
     /// Starts to raise the format version, and returns whether slots may be returned now. A disk
     /// that is too full for a new `META` returns slots first, and a later call raises the version.
     pub(super) fn raise_format(&mut self, now_us: u64) -> bool {
@@ -198,14 +121,13 @@ impl<D: Disk> Engine<D> {
         let update = updates.running.take().expect("an update is in progress");
         match update.complete(result, &mut self.disk)? {
             Progress::Continuing(update) => updates.running = Some(update),
-            Progress::Durable(meta) => {
+            Progress::Durable(meta, tail) => {
                 (self.meta, updates.retry_at_us) = (meta, None);
-                self.end_meta_change(true);
+                if let Some(tail) = tail {
+                    self.log.use_tail_file(tail);
+                }
             }
-            Progress::NoSpace => {
-                updates.retry_at_us = Some(now_us.saturating_add(RETRY_US));
-                self.end_meta_change(false);
-            }
+            Progress::NoSpace => updates.retry_at_us = Some(now_us.saturating_add(RETRY_US)),
         }
         Ok(())
     }
@@ -220,15 +142,19 @@ impl<D: Disk> Engine<D> {
     }
 
     fn begin_meta_update(&mut self, now_us: u64, change: impl FnOnce(Meta) -> Meta) {
-        let MetaUpdates { running, retry_at_us, .. } = &mut self.meta_updates;
-        let is_early = retry_at_us.is_some_and(|at_us| now_us < at_us);
-        if running.is_none() && !is_early && !self.disk.health().is_missing_files {
-            *running = Some(Update::begin(change(self.meta.clone()), &mut self.disk));
+        if self.may_update_meta(now_us) {
+            self.meta_updates.begin(Update::begin(change(self.meta.clone()), &mut self.disk));
         }
     }
 
+    pub(super) fn may_update_meta(&self, now_us: u64) -> bool {
+        let MetaUpdates { running, retry_at_us, .. } = &self.meta_updates;
+        let is_early = retry_at_us.is_some_and(|at_us| now_us < at_us);
+        running.is_none() && !is_early && !self.health().is_missing_files
+    }
+
     /// Blocks until no update is in progress. Other completions stay for the next turn.
-    fn await_meta_update(&mut self) -> Result<(), Fault> {
+    pub(super) fn await_meta_update(&mut self) -> Result<(), Fault> {
         while self.meta_updates.running.is_some() {
             self.disk.poll(&mut self.completions);
             let is_step = |completion: &Completion| Owner::of(completion.tag) == Owner::Meta;

@@ -13,8 +13,7 @@ use std::io;
 use super::Engine;
 use crate::checkpoint::reserve::{Lack, with_margin};
 use crate::checkpoint::retention::{CheckpointFile, Retained};
-use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, Health};
+use crate::disk::{Disk, Done, Health};
 use crate::error::Fault;
 use crate::event::Event;
 use crate::format::TERM_UNKNOWN;
@@ -184,7 +183,7 @@ impl<D: Disk> Engine<D> {
         let Some(built) = self.log.roll_early(now_us, slot, &mut self.warming) else {
             return false;
         };
-        self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
+        self.submit_log_write(built);
         true
     }
 
@@ -265,7 +264,7 @@ impl<D: Disk> Engine<D> {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
         let lacks_slot = self.log.needs_segment() && self.slots.is_exhausted();
-        let has_changed = self.log.release_segments(lacks_slot, self.retained.infos().len() == 1)
+        let has_changed = self.log.release_segments(lacks_slot)
             | self.values.release_segments(self.retained.oldest_capture_seq())
             | self.retained.take_changed();
         // The end of a deletion counts as a change, so no release is missed.
@@ -298,12 +297,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a new slot would leave the space that checkpoints, overwrites and `META` need.
+    /// Whether a new slot would leave the space that checkpoints and overwrites need.
     pub(super) fn allows_new_slots(&self) -> bool {
-        self.spare.allows_new_slots()
-            && !self.health().is_low_for_overwrites
-            && !self.meta_updates.is_changing()
-            && self.has_grown()
+        self.spare.allows_new_slots() && !self.health().is_low_for_overwrites && self.has_grown()
     }
 
     /// Whether the log is large enough for another free slot; see [`crate::Options::starts_small`].
@@ -315,11 +311,9 @@ impl<D: Disk> Engine<D> {
             || self.log.needs_segment() && self.slots.ready_for(Purpose::Entries).is_none()
     }
 
-    /// Whether the spare file must wait: for the space of a deletion that is in progress or due, or
-    /// for a change of `META` that may borrow from it.
+    /// Whether the spare file must wait for the space of a deletion that is in progress or due.
     pub(super) fn is_freeing_space(&self) -> bool {
         self.retained.is_removing()
-            || self.meta_updates.is_changing()
             || self.spare.lack() == Some(Lack::Margin)
                 && (self.slots.is_returning() || self.has_surplus())
     }

@@ -41,6 +41,8 @@ pub(super) fn recover_patched(data: &[u8]) {
         checkpoints,
         held: &[],
         closed_seq: 0,
+        tail: None,
+        keeps_marks: false,
         has_returned: false,
         on_damage: OnDamage::Refuse,
         marked_kind: Some(MARKED_KIND),

@@ -247,6 +247,7 @@ fn world_of(scenario: u64, seed: u64) -> World {
     let mut world = World::new(seed, options(scenario), SimFaults::none());
     world.preallocates = scenario % 3 != 1;
     world.returns_slots = scenario % 13 < 9;
+    world.adds_tail_file = scenario % 17 < 13;
     world.encrypted_if(is_encrypted(scenario))
 }
 

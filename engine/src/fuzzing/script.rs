@@ -67,13 +67,14 @@ pub(super) fn deferring(options: Options) -> Options {
 }
 
 /// Runs a script. Recovery defers old log unless bit 1 of the first step's argument is set. Bit 2
-/// lets the engine return log files.
+/// lets the engine return log files, and bit 3 gives it a tail file.
 fn run(script: &[u8], options: Options) {
     let defers = script.get(1).is_none_or(|amount| amount & 2 == 0);
     let options = if defers { deferring(options) } else { options };
     let world = World::new(script.len() as u64, options, SimFaults::none());
     let mut world = world.encrypted_if(is_encrypted(script));
     world.returns_slots = script.get(1).is_some_and(|amount| amount & 4 != 0);
+    world.adds_tail_file = script.get(1).is_some_and(|amount| amount & 8 != 0);
     run_steps(&mut world, script);
     world.open_and_check("an open after a clean one");
 }
@@ -136,6 +137,7 @@ impl Runner {
     pub(super) fn step(&mut self, world: &mut World, op: u8, amount: u8, number: usize) {
         let many = u64::from(amount);
         match op % 16 {
+            0..=2 if op >= 96 && world.adds_tail_file => self.trickle(world, amount),
             0..=3 => world.append_entries(self.term, many % 5 + 1, usize::from(amount) * 9),
             4 => self.append_one(world, usize::from(amount) * 900),
             5 => self.replace(world, many),
@@ -169,6 +171,14 @@ impl Runner {
     fn append_one(&mut self, world: &mut World, bytes: usize) {
         let bytes = bytes.min(world.engine().entry_bytes_max());
         world.append_entries(self.term, 1, bytes);
+    }
+
+    /// Appends small entries one by one, so that they join the open frame.
+    fn trickle(&mut self, world: &mut World, amount: u8) {
+        for count in 0..=amount % 8 {
+            world.append_entries(self.term, 1, usize::from(amount) * usize::from(count % 4));
+            self.turns(world, 2 + u64::from(amount % 3));
+        }
     }
 
     /// Appends enough large entries to fill and reuse log files.

@@ -73,6 +73,8 @@ pub struct World {
     pub preallocates: bool,
     /// Whether the engine may return surplus log files to the file system.
     pub returns_slots: bool,
+    /// Whether the engine adds a tail file after it is opened.
+    pub adds_tail_file: bool,
     /// The newest checkpoint that was reported durable.
     pub checkpoint: Option<CheckpointInfo>,
     /// The log files that the next checkpoint declares as storing its values.
@@ -110,6 +112,7 @@ impl World {
             options,
             preallocates: true,
             returns_slots: false,
+            adds_tail_file: false,
             checkpoint: None,
             slots: Vec::new(),
             events: Vec::new(),
@@ -487,6 +490,9 @@ impl World {
         self.turns += 1;
         assert!(self.turns <= TURNS_PER_OPEN_MAX, "the engine is stuck");
         let now_us = self.disk.now_us();
+        if self.adds_tail_file {
+            self.engine().add_tail_file(now_us);
+        }
         let mut events = Vec::new();
         let result = self.engine().turn(now_us, &mut events);
         for event in events {

@@ -174,7 +174,10 @@ impl LogIndex {
             let last = self.last.index;
             let before = self.frames.back();
             debug_assert!(before.map_or(self.start.index, |frame| frame.last) + 1 == first);
-            debug_assert!(before.is_none_or(|frame| frame.extent.seq < extent.seq));
+            debug_assert!(before.is_none_or(|frame| frame.extent.seq <= extent.seq));
+            // An open frame ends once for each write that joins it.
+            let earlier = self.frames.pop_back_if(|frame| frame.extent.seq == extent.seq);
+            let first = earlier.map_or(first, |frame| frame.first);
             self.frames.push_back(FrameRef { first, last, extent, stored });
         }
     }

@@ -44,6 +44,10 @@ impl Pace {
         self.is_closing = true;
     }
 
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
     /// The queued bytes at which a frame starts beside those in flight.
     pub(super) fn further_frame_bytes(&self, options: &Options) -> usize {
         let usual = options.further_frame_bytes;

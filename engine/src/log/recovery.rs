@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use self::open_frame::Restored;
 use crate::damage::{Check, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
 use crate::error::OpenError;
 use crate::format::{BLOCK_BYTES, SEGMENT_HEADER_BYTES, TERM_UNKNOWN, slot_path};
@@ -24,16 +25,19 @@ use crate::options::OnDamage;
 use crate::segment::frame::{FrameExtent, FrameHeader, LogTag, Predecessor, Record, RecordKind};
 use crate::segment::header::{FirstBlock, Segment, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::open_frame::FrameVersion;
 use crate::segment::reader::{has_first_frame, log_headers};
 use crate::segment::scan::{
     Failure, FrameRun, Scan, ScannedFrame, ScannedHole, Scanner, StatedEnd,
 };
+use crate::tail::TailRecord;
 use crate::types::{CheckpointInfo, Entry, HardState, Location, Position};
 
 mod confirm;
 mod deferral;
 mod holes;
 mod marked;
+pub(crate) mod open_frame;
 mod released;
 mod search;
 
@@ -78,6 +82,10 @@ pub(crate) struct RecoveryInput<'a> {
     pub(crate) held: &'a [u32],
     /// See [`crate::Meta::closed_seq`].
     pub(crate) closed_seq: u64,
+    /// The newest valid record of the tail file, if the directory has one.
+    pub(crate) tail: Option<&'a TailRecord>,
+    /// See [`crate::Options::keeps_marks`].
+    pub(crate) keeps_marks: bool,
     /// Whether log files may have been returned to the file system, and created again.
     pub(crate) has_returned: bool,
     pub(crate) on_damage: OnDamage,
@@ -110,8 +118,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) watermark_seq: u64,
     /// The highest index in a commit mark of the recovered frames.
     pub(crate) committed: u64,
-    /// The index of the log start that the newest segment records, in its header or a start mark.
-    pub(crate) recorded_start: u64,
+    /// The frame that was taken from the tail file, and is not in its slot.
+    pub(crate) restored: Option<FrameVersion>,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
     /// The highest segment number among the value segments. Value segments store values outside the
@@ -167,6 +175,7 @@ const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 /// | before a segment's stated end | the next segment's header         | corrupt         |
 /// | in the newest segment         | a later frame of the same segment | corrupt         |
 /// | in the newest segment         | a frame in another slot           | corrupt         |
+/// | in the newest segment         | the tail file                     | corrupt         |
 /// | in the newest segment         | a checkpoint taken on this node   | corrupt         |
 /// | in the newest segment         | `META`, since a clean close       | corrupt         |
 /// | in the newest segment         | none, even if valid frames follow | torn: truncated |
@@ -188,6 +197,7 @@ pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
         Proof::Successor => true,
         Proof::LaterFrame { durable_seq }
         | Proof::OtherSlot { durable_seq, .. }
+        | Proof::Tail { durable_seq }
         | Proof::Closed { durable_seq }
         | Proof::Checkpoint { durable_seq, .. } => *durable_seq >= seq,
     };
@@ -264,6 +274,7 @@ struct Recovery<'a> {
     /// log.
     values_number: u64,
     torn: Option<TornTail>,
+    restored: Option<Restored>,
     /// The offsets of the unreadable blocks in the newest segment, ascending.
     unreadable: Vec<u64>,
     /// The `(slot, offset)` at which two reads returned different data in the previous recovery
@@ -271,7 +282,7 @@ struct Recovery<'a> {
     suspect: Option<(u32, u64)>,
     /// The scanned entries of kind [`RecoveryInput::marked_kind`], with their payload locations.
     marked: Vec<(Location, Entry)>,
-    /// The log start that the newest segment records, in its header or a start mark.
+    /// The log start that the tail file or the newest segment records.
     recorded_start: Position,
     /// See [`crate::Report::lost_segment`].
     lost_segment: Option<u64>,
@@ -321,6 +332,7 @@ impl<'a> Recovery<'a> {
             starts: BTreeMap::new(),
             values_number: 0,
             torn: None,
+            restored: None,
             unreadable: Vec::new(),
             suspect,
             marked: Vec::new(),
@@ -385,7 +397,8 @@ impl<'a> Recovery<'a> {
     ) -> Result<(), OpenError> {
         self.lost_segment = None;
         let marked = segments.back().map_or_default(|it| it.scan.marked_start());
-        self.recorded_start = newest.log_start.max(marked);
+        self.recorded_start = self.input.tail.map_or(marked, |it| it.marks.start.max(marked));
+        self.recorded_start = self.recorded_start.max(newest.log_start);
         let log_start = self.log_start();
         let mut may_be_released = segments.iter().any(|it| self.reaches_sole_checkpoint(it));
         while let Some(oldest) = segments.front()
@@ -450,14 +463,19 @@ impl<'a> Recovery<'a> {
         let read_bytes = stated.map_or(self.input.slot_bytes, |stated| stated.end);
         self.bytes_scanned += read_bytes;
         let mut scanner = Scanner::new(&header, self.tag, read_bytes, stated);
-        let mut advance = |bytes: &[u8]| scanner.advance(bytes);
+        let is_newest = stated.is_none();
+        let settled = if is_newest { self.bytes_before_open_frame(&header) } else { usize::MAX };
+        let mut advance = |bytes: &[u8]| scanner.advance(&bytes[..settled.min(bytes.len())]);
         let unreadable =
             self.slots.read_streaming(header.slot, read_bytes, &mut self.bytes, &mut advance);
+        if is_newest {
+            self.restore_open_frame(&header, &unreadable)?;
+        }
         let scan = scanner.end(&self.bytes);
         self.copy_marked(header.slot, &scan);
         let failures = scan.holes.iter().map(|hole| hole.failure).chain(scan.failure);
         failures.into_iter().try_for_each(|failure| self.confirm_bad(&header, failure))?;
-        if stated.is_none() || scan.last.last.index > self.applied() {
+        if is_newest || scan.last.last.index > self.applied() {
             let end = usize::try_from(scan.end).expect("a slot is at most 1 GiB");
             self.slots.keep(header.slot, self.bytes.get(..end).unwrap_or_default());
         }
@@ -518,7 +536,8 @@ impl<'a> Recovery<'a> {
             }
         }
         let failure = scan.failure.unwrap_or(end_of(scan));
-        self.classify_end(header.slot, failure, &witnesses)
+        self.classify_end(header.slot, failure, &witnesses)?;
+        self.classify_restored(&witnesses)
     }
 
     /// Decides what the first invalid frame after the last recovered one means. If the frame is
@@ -562,6 +581,7 @@ impl<'a> Recovery<'a> {
         if !mutant::is(Mutant::OtherSlotProvesNothing) {
             self.collect_slot_watermarks(segments, newest, first_seq, &mut witnesses)?;
         }
+        witnesses.extend(self.input.tail.map(|it| Proof::Tail { durable_seq: it.durable_seq }));
         witnesses.push(Proof::Closed { durable_seq: self.input.closed_seq });
         Ok(witnesses)
     }
@@ -597,7 +617,7 @@ impl<'a> Recovery<'a> {
             data_seq: 0,
             watermark_seq: 0,
             committed: 0,
-            recorded_start: self.recorded_start.index,
+            restored: self.restored.as_ref().map(|it| it.frame.clone()),
             prev: newest.map_or_default(|header| header.prev),
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
@@ -726,7 +746,7 @@ impl<'a> Recovery<'a> {
         }
         let (start, last) = (log.index.start().index, log.index.last().index);
         let reached = checkpoint.map_or(0, |info| info.at.index);
-        if start > reached || start < log_start.index {
+        if (start > reached && !self.input.keeps_marks) || start < log_start.index {
             return Err(self.gap(start.max(log_start.index)));
         }
         if reached > last {

@@ -13,8 +13,11 @@ use crate::disk::Disk;
 use crate::disk::encrypted::Encrypted;
 use crate::disk::refusal::Refusing;
 use crate::error::OpenError;
-use crate::format::{CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, checkpoint_path, slot_path};
+use crate::format::{
+    CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, TAIL_PATH, checkpoint_path, slot_path,
+};
 use crate::keyring::Keyring;
+use crate::log::recovery::open_frame::Restored;
 use crate::log::recovery::{RecoveredLog, Slots};
 use crate::names::{CheckpointName, checkpoint_name};
 use crate::options::Options;
@@ -36,7 +39,8 @@ pub struct Inspection {
     pub recovered: Recovered,
     /// The valid checkpoints, newest first; at most two.
     pub checkpoints: Vec<CheckpointInfo>,
-    /// The path and failed check of each corrupt checkpoint, and of `META` if one copy is corrupt.
+    /// The path and failed check of each corrupt checkpoint, and of `META` and the tail file if one
+    /// of their copies is corrupt.
     pub damaged: Vec<(String, Check)>,
     /// The segments that are retained only because they store values of a checkpoint. Segments with
     /// an invalid header are omitted. Log segments come before segments that hold only values, and
@@ -88,11 +92,14 @@ pub fn verify_with<D: Disk>(
     let mut disk = Refusing::new(Encrypted::new(disk));
     let (mut opening, meta) = Opening::existing(&mut disk, dir_for_messages, keyring)?;
     let files = opening.slots(&meta)?;
+    let tail = opening.tail(&meta)?.map(|found| found.tail.record);
     let checkpoints = opening.checkpoints(&meta, &mut DiscardSink)?;
     let mut damaged = opening.damaged(&meta, &checkpoints)?;
     damaged.extend(opening.report.meta_damage.map(|check| (META_PATH.to_owned(), check)));
+    damaged.extend(opening.report.tail_damage.map(|check| (TAIL_PATH.to_owned(), check)));
     opening.check_referenced_slots(&files, &checkpoints)?;
-    let (log, _) = opening.recover(&meta, &files, &checkpoints, &Options::default())?;
+    let (log, _) =
+        opening.recover(&meta, &files, tail.as_ref(), &checkpoints, &Options::default())?;
     let (held, rotten) = opening.held(&meta, &files, &checkpoints, &log)?;
     let kept: Vec<CheckpointInfo> = checkpoints.good.iter().map(CheckpointFile::info).collect();
     let recovered = recovered(false, &log, checkpoints.newest(), opening.report);
@@ -345,8 +352,13 @@ impl Opening<'_> {
             }
         }
         segments.sort_by_key(|header| (header.kind, header.number));
+        let open_frame = self.tail(meta).ok().flatten().and_then(|found| found.tail.record.frame);
         for header in segments {
-            let (_, bytes, _) = self.slot(meta, &files, header.slot);
+            let (_, mut bytes, _) = self.slot(meta, &files, header.slot);
+            let restore = |frame| Restored::of(frame, &header, &bytes, LogTag::of(meta.log_id));
+            if let Some(restored) = open_frame.as_ref().and_then(restore) {
+                restored.copy_into(&mut bytes);
+            }
             dump_segment(&header, &scan(&header, meta, &bytes), &bytes, show)?;
         }
         Ok(())

@@ -6,9 +6,9 @@ use super::Opening;
 use crate::disk::Disk;
 use crate::disk::blocking::was_refused;
 use crate::error::OpenError;
-use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
+use crate::format::{CHECKPOINT_DIR, FEATURE_TAIL, SLOT_DIR};
 use crate::meta;
-use crate::names::{CheckpointName, checkpoint_name, slot_number};
+use crate::names::{CheckpointName, checkpoint_name, is_tail, slot_number};
 use crate::types::Meta;
 
 /// Reads the directory's `META`, which is never encrypted.
@@ -42,7 +42,7 @@ pub fn change_meta<D: Disk>(
     // If the deletion is interrupted, the remaining files then cannot be mistaken for the current
     // log.
     (meta.slots_min, meta.closed_seq) = (0, 0);
-    meta::store(&mut opening.io, &meta)?;
+    meta::store(&mut opening.io, &meta.with_feature(FEATURE_TAIL, false))?;
     opening.remove_all()
 }
 
@@ -59,7 +59,7 @@ impl Opening<'_> {
     /// Deletes all log files and checkpoints. Leaves unknown files, and corrupt checkpoints that
     /// recovery set aside for inspection.
     fn remove_all(&mut self) -> Result<(), OpenError> {
-        let is_slot = |name: &str| slot_number(name).is_some();
+        let is_slot = |name: &str| slot_number(name).is_some() || is_tail(name);
         let is_checkpoint = |name: &str| {
             let name = checkpoint_name(name);
             name.is_some_and(|name| !matches!(name, CheckpointName::Quarantined))

@@ -15,7 +15,7 @@ use crate::disk::{FileId, Op, WriteBuf, WriteSync};
 use crate::error::OpenError;
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR, slot_path, slot_temporary_path, tombstone_path};
 use crate::mutant::{self, Mutant};
-use crate::names::{SlotName, slot_number};
+use crate::names::{SlotName, is_tail, slot_number};
 use crate::types::Meta;
 
 impl Opening<'_> {
@@ -31,6 +31,7 @@ impl Opening<'_> {
                     // never used, so it can be deleted.
                     self.unfinished.push(slot_temporary_path(number));
                 }
+                None if is_tail(&name) => self.has_tail_file = true,
                 None => self.report.unknown.push(format!("{SLOT_DIR}/{name}")),
             }
         }

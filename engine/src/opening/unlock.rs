@@ -9,9 +9,7 @@ use crate::disk::Disk;
 use crate::disk::encrypted::Encrypted;
 use crate::disk::refusal::Refusing;
 use crate::error::OpenError;
-use crate::format::{
-    CHECKPOINT_DIR, FORMAT_VERSION, FORMAT_VERSION_ENCRYPTED, META_PATH, SLOT_DIR,
-};
+use crate::format::{CHECKPOINT_DIR, FEATURE_ENCRYPTED, FORMAT_VERSION, META_PATH, SLOT_DIR};
 use crate::keyring::{self, Keyring, Unlocked};
 use crate::meta::{self, Loaded};
 use crate::options::Options;
@@ -91,7 +89,7 @@ impl<'a> Opening<'a> {
         })?;
         let Identity { node, incarnation, log_id } = identity;
         let meta = Meta {
-            format: if data_key.is_some() { FORMAT_VERSION_ENCRYPTED } else { FORMAT_VERSION },
+            format: FORMAT_VERSION + if data_key.is_some() { FEATURE_ENCRYPTED } else { 0 },
             log_id,
             node,
             incarnation,

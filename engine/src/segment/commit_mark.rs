@@ -12,20 +12,22 @@ use crate::format::{FRAME_HEADER_BYTES, RECORD_ALIGN_BYTES};
 use crate::segment::frame::{FrameHeader, LogTag};
 
 /// The size of a mark. Any frame that has padding has this much.
-const BYTES: usize = RECORD_ALIGN_BYTES;
+pub(crate) const BYTES: usize = RECORD_ALIGN_BYTES;
 
 /// Writes the mark for `index` into `frame`, whose header has the checksum `crc`. Writes nothing if
 /// `index` is 0 or the frame has no padding.
 pub(crate) fn encode(tag: LogTag, header: &FrameHeader, crc: u32, index: u64, frame: &mut [u8]) {
-    let start = start_of(header);
-    if let Some(out) = frame.get_mut(start..start + BYTES).filter(|_| index > 0) {
-        Writer::new(out).u64(index).u32(checksum(tag, crc, index)).zeros();
+    let is_marked = index > 0 && fits(header.body_bytes as usize, frame.len());
+    if let Some(out) = frame.get_mut(header.padding_start()..).filter(|_| is_marked) {
+        Writer::new(out).u64(index).u32(checksum(tag, crc, index));
     }
 }
 
 /// Returns the index in the mark of `frame`, or 0 if it has no valid mark.
 pub(crate) fn decode(tag: LogTag, header: &FrameHeader, crc: u32, frame: &[u8]) -> u64 {
-    let mut reader = Cursor::new(frame.get(start_of(header)..).unwrap_or_default());
+    let has_padding = fits(header.body_bytes as usize, frame.len());
+    let padding = frame.get(header.padding_start()..).filter(|_| has_padding);
+    let mut reader = Cursor::new(padding.unwrap_or_default());
     let index = reader.u64().unwrap_or(0);
     if index > 0 && reader.u32() == Some(checksum(tag, crc, index)) { index } else { 0 }
 }
@@ -33,10 +35,6 @@ pub(crate) fn decode(tag: LogTag, header: &FrameHeader, crc: u32, frame: &[u8]) 
 /// Returns whether a frame whose records have `body_bytes` has room for a mark.
 pub(crate) fn fits(body_bytes: usize, frame_bytes: usize) -> bool {
     FRAME_HEADER_BYTES + body_bytes + BYTES <= frame_bytes
-}
-
-fn start_of(header: &FrameHeader) -> usize {
-    FRAME_HEADER_BYTES + header.body_bytes as usize
 }
 
 /// Covers the header's checksum, so that a mark is valid only in its own frame.

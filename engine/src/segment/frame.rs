@@ -7,6 +7,9 @@
 //!    …  padding             to the next multiple of 4,096: optional marks, then zeros
 //! ```
 //!
+//! A frame that was [open](super::open_frame) is *packed*: its padding follows the table, and its
+//! payloads are stored backwards from the end of its only block.
+//!
 //! Invariants: the lengths in a decoded header fit its frame, and a decoded record is within its
 //! frame.
 
@@ -19,8 +22,8 @@ use crate::bytes_reader::Cursor;
 use crate::codec::{Writer, crc};
 use crate::damage::Check;
 use crate::format::{
-    BLOCK_BYTES, FRAME_FLAG_REPLACES, FRAME_HEADER_BYTES, FRAME_KIND_DATA, FRAME_KIND_NOTE,
-    FRAME_KIND_VALUES, FRAME_MAGIC, NUMBER_MAX, RECORD_ALIGN_BYTES, RECORD_ENTRY,
+    BLOCK_BYTES, FRAME_FLAG_PACKED, FRAME_FLAG_REPLACES, FRAME_HEADER_BYTES, FRAME_KIND_DATA,
+    FRAME_KIND_NOTE, FRAME_KIND_VALUES, FRAME_MAGIC, NUMBER_MAX, RECORD_ALIGN_BYTES, RECORD_ENTRY,
     RECORD_HEADER_BYTES, RECORD_REPAIR, RECORD_RESET, RECORD_TRUNCATE, RECORD_VALUES, TERM_UNKNOWN,
 };
 use crate::mutant::{self, Mutant};
@@ -79,6 +82,8 @@ pub(crate) struct FrameHeader {
     /// Whether the frame resets or truncates the log, or replaces entries of this or an earlier
     /// frame.
     pub(crate) replaces: bool,
+    /// Whether the payloads are stored backwards from the end of the frame.
+    pub(crate) is_packed: bool,
     pub(crate) hard_state: HardState,
     /// The index of the frame's first entry, or 0 if it has none. Entries that are replaced later
     /// in the same frame do not count, nor do REPAIR records.
@@ -108,7 +113,8 @@ impl FrameHeader {
                 FrameKind::Note => FRAME_KIND_NOTE,
                 FrameKind::Values => FRAME_KIND_VALUES,
             })
-            .u8(if self.replaces { FRAME_FLAG_REPLACES } else { 0 })
+            .u8(u8::from(self.replaces) * FRAME_FLAG_REPLACES
+                + u8::from(self.is_packed) * FRAME_FLAG_PACKED)
             .u64(self.hard_state.term)
             .u64(self.hard_state.vote)
             .u64(self.first_index)
@@ -150,11 +156,16 @@ impl FrameHeader {
         let table_crc = reader.u32()?;
         let prev_crc = reader.u32()?;
         let record_count = reader.u16()?;
-        let (kind, replaces) = match (reader.u8()?, reader.u8()?) {
-            (FRAME_KIND_DATA, 0) => (FrameKind::Data, false),
-            (FRAME_KIND_DATA, FRAME_FLAG_REPLACES) => (FrameKind::Data, true),
-            (FRAME_KIND_NOTE, 0) => (FrameKind::Note, false),
-            (FRAME_KIND_VALUES, 0) => (FrameKind::Values, false),
+        let (kind, flags) = (reader.u8()?, reader.u8()?);
+        let kind = match (kind, flags) {
+            (FRAME_KIND_DATA, 0 | FRAME_FLAG_REPLACES) => FrameKind::Data,
+            (FRAME_KIND_DATA, FRAME_FLAG_PACKED)
+                if padded_frame_bytes(body_bytes as usize) == BLOCK_BYTES =>
+            {
+                FrameKind::Data
+            }
+            (FRAME_KIND_NOTE, 0) => FrameKind::Note,
+            (FRAME_KIND_VALUES, 0) => FrameKind::Values,
             _ => return None,
         };
         Some(FrameHeader {
@@ -167,7 +178,8 @@ impl FrameHeader {
             table_crc,
             record_count,
             kind,
-            replaces,
+            replaces: flags == FRAME_FLAG_REPLACES,
+            is_packed: flags == FRAME_FLAG_PACKED,
             hard_state: HardState { term: reader.u64()?, vote: reader.u64()? },
             first_index: reader.u64()?,
             last: position(reader)?,
@@ -197,6 +209,16 @@ impl FrameHeader {
     /// Returns the size of the frame, including padding.
     pub(crate) fn frame_bytes(&self) -> usize {
         padded_frame_bytes(self.body_bytes as usize)
+    }
+
+    pub(crate) fn table_bytes(&self) -> usize {
+        usize::from(self.record_count) * RECORD_HEADER_BYTES
+    }
+
+    /// Returns the offset in the frame at which its padding starts.
+    pub(crate) fn padding_start(&self) -> usize {
+        let before = if self.is_packed { self.table_bytes() } else { self.body_bytes as usize };
+        FRAME_HEADER_BYTES + before
     }
 
     /// Returns the frame's first and last entry index for reports, or `(0, 0)` if it has no
@@ -327,7 +349,7 @@ pub(crate) enum Staged {
 }
 
 impl Staged {
-    fn payload(&self) -> &[u8] {
+    pub(crate) fn payload(&self) -> &[u8] {
         match self {
             Staged::Entry(entry) | Staged::Repair(entry) => &entry.payload,
             Staged::Values(payload) => payload,
@@ -381,7 +403,7 @@ pub(crate) fn encode(
     header.encode_into(tag, head)
 }
 
-fn encode_row(row: &mut [u8], record: &Staged) {
+pub(crate) fn encode_row(row: &mut [u8], record: &Staged) {
     // The checksum reads the source, because the copy may still be waiting for its cache lines.
     let payload = record.payload();
     let (kind, entry_kind, at) = match record {
@@ -452,25 +474,30 @@ fn records_of(
     records: &mut Vec<Record>,
 ) -> Result<(), Check> {
     let body_bytes = header.body_bytes as usize;
-    let table_bytes = usize::from(header.record_count) * RECORD_HEADER_BYTES;
+    let table_bytes = header.table_bytes();
     let table = frame.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + table_bytes);
     let table = table.filter(|_| table_bytes <= body_bytes).ok_or(Check::Length)?;
     if verify != Verify::Bounds && crc(table) != header.table_crc {
         return Err(Check::TableChecksum);
     }
-    let mut start = FRAME_HEADER_BYTES + table_bytes;
     let is_verified = verify == Verify::Everything && !mutant::is(Mutant::PayloadNotVerified);
+    // The size of the payloads so far, with their padding.
+    let mut taken = 0;
     for row in table.as_chunks::<RECORD_HEADER_BYTES>().0 {
+        let start = FRAME_HEADER_BYTES + table_bytes + taken;
         let mut record = decode_row(row, start).ok_or(Check::Kind)?;
         if record.at.index > NUMBER_MAX || record.at.term == TERM_UNKNOWN {
             return Err(Check::Range);
         }
-        let payload = frame.get(start..start + record.bytes).ok_or(Check::Length)?;
+        taken += record.bytes.next_multiple_of(RECORD_ALIGN_BYTES);
+        if header.is_packed {
+            record.start = BLOCK_BYTES.checked_sub(taken).ok_or(Check::Length)?;
+        }
+        let payload = frame.get(record.start..record.start + record.bytes).ok_or(Check::Length)?;
         record.is_intact = !is_verified || record.checksum == crc(payload);
-        start += record.bytes.next_multiple_of(RECORD_ALIGN_BYTES);
         records.push(record);
     }
-    if start == FRAME_HEADER_BYTES + body_bytes { Ok(()) } else { Err(Check::Length) }
+    if table_bytes + taken == body_bytes { Ok(()) } else { Err(Check::Length) }
 }
 
 fn decode_row(row: &[u8], start: usize) -> Option<Record> {
@@ -515,6 +542,7 @@ mod tests {
             record_count: 0,
             kind: FrameKind::Data,
             replaces: false,
+            is_packed: false,
             hard_state: HardState { term: 4, vote: 1 },
             first_index: 8,
             last: Position { index: 9, term: 4 },

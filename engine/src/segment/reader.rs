@@ -329,7 +329,7 @@ const SEQ_END: usize = 24;
 /// Returns whether `bytes` look like a partly written frame header of the segment identified by
 /// `salt`. That is the case if the salt or the sequence number matches. In a blank file, it is also
 /// the case if the first few header bytes are followed only by zeros.
-fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
+pub(crate) fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
     let field = |at: usize| bytes.get(at..at + 8);
     let is_start = || {
         let block = bytes.get(..BLOCK_BYTES).unwrap_or(bytes);

@@ -5,7 +5,7 @@
 //! A frame that was encoded in the segment cache stays here only until it is durable. It would
 //! otherwise keep the memory of its whole segment after that segment is evicted.
 //!
-//! Invariant: a frame is evicted only once it is durable, so a read never goes to a disk location
+//! Invariant: a frame is evicted only once it is durable in its slot, so a read never goes to a disk location
 //! that has not been written.
 
 use std::collections::VecDeque;
@@ -77,10 +77,24 @@ impl RecentFrames {
         self.held_bytes
     }
 
-    /// Caches a frame.
+    /// Caches the frame with `header`, which is at `start` in `frame`, if it has records.
+    pub(crate) fn push_written(&mut self, header: FrameHeader, frame: &Arc<Frame>, start: usize) {
+        if header.record_count > 0 {
+            let (held_bytes, frame) = (frame.own_bytes().unwrap_or(0), Arc::clone(frame));
+            self.push(RecentFrame { header, frame, start, held_bytes });
+        }
+    }
+
+    /// Caches a frame, in place of its earlier version if it was open.
     ///
-    /// Requires: the frame follows all cached frames of its segment.
-    pub(crate) fn push(&mut self, frame: RecentFrame) {
+    /// Requires: the frame follows all other cached frames of its segment.
+    fn push(&mut self, frame: RecentFrame) {
+        if let Some(earlier) = self.frames.pop_back_if(|last| last.header.seq == frame.header.seq) {
+            self.held_bytes -= earlier.held_bytes;
+            let slot_frames = self.slot_frames_mut(earlier.header.slot);
+            slot_frames.blocks.pop_back();
+            slot_frames.frames.pop_back();
+        }
         debug_assert!(
             self.frames.back().is_none_or(|last| last.header.seq < frame.header.seq),
             "frames must be cached in sequence order"
@@ -204,6 +218,7 @@ mod tests {
             record_count: 1,
             kind: FrameKind::Data,
             replaces: false,
+            is_packed: false,
             hard_state: HardState::default(),
             first_index: 0,
             last: Position::default(),

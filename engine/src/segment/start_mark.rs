@@ -1,8 +1,5 @@
-//! The start mark: the log start, in the padding of a NOTE frame. It makes a purge durable before
-//! the next segment header records it.
-//!
-//! Like the [commit mark](super::commit_mark) before it, the start mark does not affect the
-//! validity of its frame, and earlier releases ignore it. Every later NOTE repeats it.
+//! The start mark: the log start, in the padding of a NOTE frame. A [`crate::Wal`] without a tail
+//! file has recorded its trims in this way. The mark does not affect the validity of its frame.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -15,21 +12,6 @@ use crate::types::Position;
 
 /// The mark's offset in its frame, after the place of the commit mark.
 const OFFSET: usize = FRAME_HEADER_BYTES + RECORD_ALIGN_BYTES;
-
-/// Writes the mark for `start` into `frame`, whose header has the checksum `crc`. Writes nothing
-/// unless the frame is a NOTE and `start` is an entry.
-pub(crate) fn encode(
-    tag: LogTag,
-    header: &FrameHeader,
-    crc: u32,
-    start: Position,
-    frame: &mut [u8],
-) {
-    let is_marked = header.kind == FrameKind::Note && start.index > 0;
-    if let Some(out) = frame.get_mut(OFFSET..).filter(|_| is_marked) {
-        Writer::new(out).u64(start.index).u64(start.term).u32(checksum(tag, crc, start));
-    }
-}
 
 /// Returns the position in the mark of `frame`, if it has a valid mark.
 pub(crate) fn decode(

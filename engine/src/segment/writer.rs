@@ -6,6 +6,7 @@
 //! Invariants:
 //! - A frame's blocks are never rewritten during the lifetime of its segment.
 //! - A segment header is written together with the segment's first frame.
+//! - The open frame goes to its place before or with the next frame, and before the segment ends.
 //! - When a log file is reused, the cache of recent frames is notified before any of the new
 //!   segment is written.
 
@@ -14,15 +15,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::buffer::{Frame, FramePool};
-use crate::format::{FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::segment::commit_mark;
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
 };
 use crate::segment::header::{Segment, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::open_frame::{FrameVersion, OpenFrame};
 use crate::segment::reader::block_of;
-use crate::segment::recent::{RecentFrame, SharedFrames};
-use crate::segment::{commit_mark, start_mark};
+use crate::segment::recent::SharedFrames;
 use crate::types::{HardState, Location, Position};
 
 /// Builds the segments and frames for one stream of writes. The Raft log has one such writer, and
@@ -39,6 +41,8 @@ pub(crate) struct SegmentWriter {
     last_seq: u64,
     prev: Predecessor,
     open: Option<OpenSegment>,
+    /// The final version of the frame before the next one, if it is not written to its slot yet.
+    closed: Option<FrameVersion>,
 }
 
 /// A cache of whole segments. A frame of a cached segment is encoded in the cache's memory, and
@@ -107,11 +111,9 @@ pub(crate) struct FrameContent {
     pub(crate) last: Position,
     /// The index for the frame's [commit mark](commit_mark); 0 for none.
     pub(crate) committed: u64,
-    /// The position for the [start mark](start_mark) of a NOTE frame; the default for none.
-    pub(crate) start: Position,
 }
 
-/// A frame ready to be written.
+/// A frame ready to be written, with the segment header or the closed frame before it.
 #[derive(Debug)]
 pub(crate) struct BuiltFrame {
     pub(crate) seq: u64,
@@ -142,6 +144,7 @@ impl SegmentWriter {
             last_seq: 0,
             prev: Predecessor::default(),
             open: None,
+            closed: None,
         }
     }
 
@@ -236,6 +239,39 @@ impl SegmentWriter {
         }
     }
 
+    pub(crate) fn pool(&self) -> &FramePool {
+        &self.pool
+    }
+
+    /// Encodes a version of the next frame for the tail file, and makes its records readable.
+    ///
+    /// Requires: a segment is open, has its first frame, and has a free block.
+    pub(crate) fn encode_version(&self, content: FrameContent, frame: &OpenFrame) -> FrameVersion {
+        assert!(self.open.is_some_and(|open| open.header.is_none()) && self.bytes_left() > 0);
+        let header = self.frame_header(self.next_extent(0), content);
+        let version = frame.encode(self.tag, header, content.committed, &self.pool);
+        self.tail.write().push_written(version.header, &version.block, 0);
+        version
+    }
+
+    /// Makes `version` the final one of the next frame. The next write takes it to its slot.
+    pub(crate) fn close_frame(&mut self, version: FrameVersion) {
+        assert!(self.closed.is_none() && version.header.extent() == self.next_extent(0));
+        self.advance(&version.header, version.crc);
+        self.closed = Some(version);
+    }
+
+    /// Builds a write of the [closed](SegmentWriter::close_frame) frame alone.
+    pub(crate) fn write_closed(&mut self, cache: &mut dyn FrameCache) -> BuiltFrame {
+        let FrameVersion { header, block, .. } = self.closed.take().expect("a frame was closed");
+        let (FrameHeader { seq, slot, .. }, offset) = (header, header.extent().offset());
+        let mut fill = |buf: &mut [u8]| buf.copy_from_slice(block.as_slice());
+        let cached = cache.append(slot, self.kind, offset, BLOCK_BYTES, &mut fill);
+        let frame = cached.map_or(block, Frame::cached);
+        self.tail.write().push_written(header, &frame, 0);
+        BuiltFrame { seq, slot, offset, frame, opens: None }
+    }
+
     /// Builds the next frame.
     ///
     /// Requires: a segment is open and has enough free space for the frame.
@@ -248,9 +284,9 @@ impl SegmentWriter {
         debug_assert!(self.kind.allows(content.kind), "the frame kind must match the segment");
         let extent = self.next_extent(body_bytes(records));
         let mut header = self.frame_header(extent, content);
-        let open = self.open.as_mut().expect("a segment is open");
-        let opened = open.header.take();
-        let start = if opened.is_some() { SEGMENT_HEADER_BYTES } else { 0 };
+        let opened = self.open.as_mut().expect("a segment is open").header.take();
+        let closed = self.closed.take();
+        let start = if opened.is_some() || closed.is_some() { BLOCK_BYTES } else { 0 };
         let (bytes, offset) = (extent.bytes as usize, extent.offset() - start as u64);
         if opened.is_some() {
             cache.begin_segment(extent.slot);
@@ -260,11 +296,12 @@ impl SegmentWriter {
             let (head, rest) = buf.split_at_mut(start);
             if let Some(segment) = opened {
                 segment.encode_into(head);
+            } else if let Some(closed) = &closed {
+                head.copy_from_slice(closed.block.as_slice());
             }
             let frame = &mut rest[..bytes];
             crc = encode(self.tag, &mut header, records, frame);
             commit_mark::encode(self.tag, &header, crc, content.committed, frame);
-            start_mark::encode(self.tag, &header, crc, content.start, frame);
         };
         let cached = cache.append(extent.slot, self.kind, offset, start + bytes, &mut fill);
         let frame = if let Some(cached) = cached {
@@ -274,19 +311,26 @@ impl SegmentWriter {
             fill(buf.as_mut_slice());
             self.pool.freeze(buf, start + bytes)
         };
-        self.prev = header.as_predecessor(crc);
-        self.last_seq = extent.seq;
-        let segment = &mut open.segment;
-        segment.end += bytes as u64;
-        assert!(segment.end <= self.slot_bytes);
-        (segment.last_seq, segment.last_crc) = (extent.seq, crc);
-        segment.has_records |= !records.is_empty();
-        if content.kind == FrameKind::Data && !records.is_empty() {
-            let (held_bytes, frame) = (frame.own_bytes().unwrap_or(0), Arc::clone(&frame));
-            self.tail.write().push(RecentFrame { header, frame, start, held_bytes });
+        self.advance(&header, crc);
+        if content.kind == FrameKind::Data {
+            let mut recent = self.tail.write();
+            if let Some(closed) = closed {
+                recent.push_written(closed.header, &frame, 0);
+            }
+            recent.push_written(header, &frame, start);
         }
         let opens = opened.map(|segment| segment.salt);
         BuiltFrame { seq: extent.seq, slot: extent.slot, offset, frame, opens }
+    }
+
+    /// Moves the end of the segment past the frame with this header and header checksum.
+    fn advance(&mut self, header: &FrameHeader, crc: u32) {
+        (self.last_seq, self.prev) = (header.seq, header.as_predecessor(crc));
+        let segment = &mut self.open.as_mut().expect("a segment is open").segment;
+        segment.end += header.frame_bytes() as u64;
+        assert!(segment.end <= self.slot_bytes);
+        (segment.last_seq, segment.last_crc) = (header.seq, crc);
+        segment.has_records |= header.record_count > 0;
     }
 
     fn frame_header(&self, extent: FrameExtent, content: FrameContent) -> FrameHeader {
@@ -303,6 +347,7 @@ impl SegmentWriter {
             record_count: 0,
             kind,
             replaces,
+            is_packed: false,
             hard_state,
             first_index,
             last,

@@ -286,16 +286,8 @@ impl ValueLog {
         let (kind, durable_seq) = (FrameKind::Values, writer.last_seq());
         let (hard_state, last) = (HardState::default(), Position::default());
         let (replaces, first_index, committed) = (false, 0, 0);
-        let content = FrameContent {
-            kind,
-            durable_seq,
-            replaces,
-            hard_state,
-            first_index,
-            last,
-            committed,
-            start: Position::default(),
-        };
+        let content =
+            FrameContent { kind, durable_seq, replaces, hard_state, first_index, last, committed };
         let built = writer.write(content, staged, cache);
         self.frame_bytes += built.frame.as_slice().len() as u64;
         built

@@ -123,6 +123,17 @@ pub enum Error {
         /// The index of the checkpoint.
         checkpoint: u64,
     },
+    /// A trim would discard entries that are needed to continue from the newest checkpoint.
+    #[error(
+        "cannot trim before entry {index}, because the newest checkpoint's state ends at entry \
+         {checkpoint}; take a later checkpoint first"
+    )]
+    NotCheckpointed {
+        /// The requested first index.
+        index: u64,
+        /// The index of the newest checkpoint.
+        checkpoint: u64,
+    },
     /// A reset would leave too few indices for later entries.
     #[error("cannot reset the log to entry {index}; the limit is {index_max}")]
     IndexTooLarge {
@@ -213,6 +224,7 @@ impl From<OpenError> for Error {
             OpenError::MetaMissing { .. }
             | OpenError::MetaDamaged { .. }
             | OpenError::SlotMissing { .. }
+            | OpenError::TailLost { .. }
             | OpenError::SlotLength { .. }
             | OpenError::Damaged { .. }
             | OpenError::SegmentMissing { .. }

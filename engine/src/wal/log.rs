@@ -7,15 +7,15 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::commit::{Atomicity, WhenBusy};
-use super::driver::{Clock, Driver};
+use super::driver::{Clock, Driver, Guard};
 use super::reader::Reader;
 use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
-use crate::engine::MetaChange;
 use crate::opening::open_read_only;
 use crate::segment::frame::record_bytes;
 use crate::{Engine, OnDamage, Report};
@@ -32,8 +32,6 @@ pub(crate) struct SharedLog<D: Disk> {
     reader: Reader,
     /// Held while a thread writes, reads or deletes a checkpoint.
     checkpoints: Mutex<()>,
-    /// Held while a thread waits for its change of `META`.
-    meta: Mutex<()>,
     /// The [`Kept`](truncation::Kept) index of each cursor and each checkpoint call.
     tracked: Mutex<Vec<Weak<AtomicU64>>>,
     limits: crate::Options,
@@ -52,13 +50,11 @@ impl<D: Disk> SharedLog<D> {
     ) -> SharedLog<D> {
         checkpoints::expect_newest_size(&mut engine, options.checkpoint_bytes);
         engine.allow_returning_slots();
-        engine.mark_log_start();
         let limits = options.for_engine();
         SharedLog {
             reader: Reader::new(&engine, options),
             driver: Driver::new(engine, &limits, relay, clock),
             checkpoints: Mutex::new(()),
-            meta: Mutex::new(()),
             tracked: Mutex::default(),
             limits,
             checkpoint_bytes: options.checkpoint_bytes,
@@ -144,22 +140,17 @@ impl<D: Disk> SharedLog<D> {
     }
 
     pub(crate) fn metadata(&self) -> Vec<u8> {
-        self.driver.lock().engine.private_value()
+        self.driver.lock().engine.metadata()
     }
 
     pub(crate) fn set_metadata(&self, value: &[u8]) -> Result<(), Error> {
         if value.len() > METADATA_BYTES_MAX {
             return Err(Error::TooLarge { bytes: value.len(), bytes_max: METADATA_BYTES_MAX });
         }
-        let change = || self.change_meta(MetaChange::PrivateValue(value.to_vec()));
-        match change() {
-            Err(Error::Full) => {
-                // A running checkpoint has the spare file, which lends space to `META`.
-                let _checkpoints = self.checkpoints.lock();
-                change()
-            }
-            result => result,
-        }
+        let (value, mut state) = (Bytes::copy_from_slice(value), self.driver.lock());
+        state.missing_files().map_or(Ok(()), Err)?;
+        state.engine.set_metadata(value);
+        self.await_marks(&mut state)
     }
 
     /// Syncs, and waits until the log has recorded that its last write is durable.
@@ -236,17 +227,12 @@ impl<D: Disk> SharedLog<D> {
         too_large.map_or(Ok(()), |bytes| Err(Error::TooLarge { bytes, bytes_max }))
     }
 
-    fn change_meta(&self, change: MetaChange) -> Result<(), Error> {
-        let _meta = self.meta.lock();
-        let mut state = self.driver.lock();
-        if let Some(error) = state.missing_files() {
-            return Err(error);
-        }
-        state.engine.change_meta(change);
-        self.driver.run_until(&mut state, Claim::Nothing, |state| {
-            // The only failure that leaves the engine running is the lack of a resource.
-            let result = state.engine.meta_change_result().map(|it| it.map_err(|_| state.full()));
-            result.or_else(|| state.missing_files().map(Err))
+    /// Waits until the log start, the index of the newest checkpoint and the metadata are durable.
+    fn await_marks(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
+        let version = state.engine.marks_version();
+        self.driver.run_until(state, Claim::LogWrite, |state| {
+            let is_durable = state.engine.are_marks_durable(version);
+            is_durable.then_some(Ok(())).or_else(|| state.missing_files().map(Err))
         })?
     }
 

@@ -84,6 +84,7 @@ impl Options {
             // The first read of an entry reads its whole frame.
             frame_bytes_max: 256 << 10,
             tail_bytes_max: 4 << 20,
+            keeps_marks: true,
             on_damage: OnDamage::RefuseAtEnd,
             defers_verification: true,
             defers_replay: true,

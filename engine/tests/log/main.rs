@@ -34,6 +34,7 @@ mod segment_cache;
 mod silent_faults;
 mod slots;
 mod space;
+mod tail;
 mod values;
 mod wal;
 mod wal_atomic;

@@ -21,6 +21,10 @@ fn catching_test(mutant: Mutant) -> Option<&'static str> {
             "monitor::engine_acknowledges_nothing_until_its_files_are_back"
         }
         Mutant::NoNote => "faults::corrupt_frame_covered_by_watermark_fails_open",
+        Mutant::MarksWrittenOnce => "wal_metadata::corrupt_record_does_not_undo_a_change",
+        Mutant::OpenFrameDropped => "wal_metadata::change_keeps_the_entries_in_the_tail_file",
+        Mutant::StaleFrameRestored => "tail::corrupt_frame_is_not_replaced_with_its_older_version",
+        Mutant::FrameNotPlaced => "tail::open_frame_is_in_its_slot_after_a_restart",
         Mutant::WriteErrorIgnored => "faults::completions_in_same_turn_as_failure_are_not_reported",
         Mutant::SyncErrorIgnored => "faults::any_io_error_halts_engine_and_loses_nothing",
         Mutant::HardStateLost | Mutant::PayloadNotVerified => {

@@ -4,12 +4,12 @@ use std::io::ErrorKind;
 
 use engine::disk::simulated::{OpKind, SimFaults};
 use engine::format::{
-    FORMAT_VERSION, FORMAT_VERSION_TOMBSTONES, FORMAT_VERSION_TOMBSTONES_ENCRYPTED, slot_path,
-    tombstone_path,
+    FEATURE_ENCRYPTED, FEATURE_TOMBSTONES, FORMAT_VERSION, slot_path, tombstone_path,
 };
 use engine::fuzzing::{World, small_options};
 use engine::{CheckpointOrigin, OpenError, Options, Proof, SpaceLevel};
 
+const FORMAT_VERSION_TOMBSTONES: u16 = FORMAT_VERSION + FEATURE_TOMBSTONES;
 const SLOT_BYTES: u64 = 64 << 10;
 /// The free files that preallocation aims for.
 const TARGET: usize = 3;
@@ -70,7 +70,7 @@ fn tombstones(world: &World) -> Vec<u32> {
 #[test]
 fn idle_log_returns_its_surplus_and_grows_again() {
     for (is_encrypted, format) in
-        [(false, FORMAT_VERSION_TOMBSTONES), (true, FORMAT_VERSION_TOMBSTONES_ENCRYPTED)]
+        [(false, FORMAT_VERSION_TOMBSTONES), (true, FORMAT_VERSION_TOMBSTONES + FEATURE_ENCRYPTED)]
     {
         let mut world = with_surplus(1, is_encrypted);
         allow_returns(&mut world);

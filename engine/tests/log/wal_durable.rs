@@ -322,7 +322,8 @@ fn lack_of_descriptors_is_named_by_every_call() {
                 (Wal::open_with(dir, &options).unwrap(), getrlimit(Resource::Nofile));
             append_upto(&wal, 5);
             setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..limit }).unwrap();
-            let results = [wal.set_metadata("vote"), wal.truncate_after(4), wal.checkpoint(1, b"")];
+            wal.set_metadata("vote").and(wal.truncate_after(4)).unwrap();
+            let results = [1, 2, 3].map(|index| wal.checkpoint(index, b""));
             setrlimit(Resource::Nofile, limit).unwrap();
             let errors: Vec<Error> = results.into_iter().filter_map(Result::err).collect();
             assert!(!errors.is_empty());

@@ -3,12 +3,14 @@
 use std::thread;
 
 use engine::Wal;
+use engine::format::{TAIL_PATH, TAIL_PLACE_BYTES, TAIL_PLACES};
 use engine::wal::{Backend, Error, METADATA_BYTES_MAX};
 use kit::small_disk::SmallDisk;
 
 use crate::wal_support::{
-    append_upto, child_dir, drain, encrypted, fill, find, kill_child_after, limited, on_backends,
-    small, tell_parent,
+    append_upto, checked_indices, child_dir, copy_of, drain, encrypted, fill, find,
+    kill_child_after, limited, on_backends, on_default_backend, overwrite, small, sync_each_upto,
+    tell_parent,
 };
 
 #[test]
@@ -135,4 +137,29 @@ fn metadata_survives_a_kill() {
         let term = kill_child_after(dir.path(), writes);
         assert!((term..=term + 1).contains(&term_of(&Wal::open_with(&dir, &options).unwrap())));
     }
+}
+
+#[test]
+fn corrupt_record_does_not_undo_a_change() {
+    for place in 0..TAIL_PLACES {
+        on_default_backend(|dir, options| {
+            let wal = Wal::open_with(dir, &options).unwrap();
+            wal.set_metadata("older").and(wal.set_metadata("newer")).unwrap();
+            wal.close().unwrap();
+            overwrite(&dir.join(TAIL_PATH), place * TAIL_PLACE_BYTES as u64, &[0; 4_096]);
+            assert_eq!(Wal::open_with(dir, &options).unwrap().metadata(), b"newer");
+        });
+    }
+}
+
+#[test]
+fn change_keeps_the_entries_in_the_tail_file() {
+    on_default_backend(|dir, options| {
+        let wal = Wal::open_with(dir, &options).unwrap();
+        sync_each_upto(&wal, 5);
+        (0..3).try_for_each(|vote| wal.set_metadata([vote])).unwrap();
+        let copy = copy_of(dir);
+        let wal = Wal::open_with(&copy, &options).unwrap();
+        assert_eq!((checked_indices(&wal), wal.metadata()), (vec![1, 2, 3, 4, 5], vec![2]));
+    });
 }

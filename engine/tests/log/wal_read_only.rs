@@ -125,10 +125,10 @@ fn readers_share_a_directory_with_each_other_but_not_with_a_writer() {
 fn reader_ignores_a_torn_tail_and_leaves_it() {
     on_backends(|dir, options| {
         append_upto(&Wal::open_with(dir, &options).unwrap(), 20);
-        let meta = fs::read(dir.join("META")).unwrap();
+        let closed = ["META", "seg/TAIL"].map(|it| (dir.join(it), fs::read(dir.join(it)).unwrap()));
         append_upto(&Wal::open_with(dir, &options).unwrap(), 60);
         // Undo the second close, and the end of the last write.
-        fs::write(dir.join("META"), meta).unwrap();
+        closed.iter().try_for_each(|(path, bytes)| fs::write(path, bytes)).unwrap();
         let (path, offset) = find(&dir.join("seg"), &payload(50)).unwrap();
         overwrite(&path, offset, &vec![0; 64 << 10]);
         inspect(dir, &options, |log| {

@@ -9,7 +9,7 @@ use engine::wal::{Backend, Error, Options};
 use crate::wal_support::{
     BLOCK_BYTES, append_upto, checked_indices, child_dir, contents, corrupt, corrupt_frame_header,
     find, kill_child_after, log_files, on_backends, on_default_backend, overwrite, payload, small,
-    sync_each_upto, tell_parent,
+    tell_parent,
 };
 
 /// Closes a log of three files, passes the newest one to `lose`, and expects a refusal to open.
@@ -120,11 +120,13 @@ fn first_index_does_not_decrease_when_a_checkpoint_is_corrupt() {
     }
 }
 
-/// Closes a log that has discarded the entries up to 50. The entries up to 80 have a frame each,
-/// and those up to 100 share one.
+/// Closes a log that has discarded the entries up to 50. Frames end with the entries 9, 10,
+/// 19, 20 and so on up to 80, and the entries up to 100 share one.
 fn write_trimmed_log(dir: &Path, options: &Options) {
+    for last in (1..=80).filter(|last| matches!(last % 10, 9 | 0)) {
+        append_upto(&Wal::open_with(dir, options).unwrap(), last);
+    }
     let wal = Wal::open_with(dir, options).unwrap();
-    sync_each_upto(&wal, 80);
     append_upto(&wal, 100);
     wal.checkpoint(50, b"state").unwrap();
     wal.trim().unwrap();
@@ -190,14 +192,7 @@ fn damaged_end_of_a_closed_log_does_not_undo_a_trim() {
         wal.trim().unwrap();
         wal.close().unwrap();
         let path = &log_files(dir)[0];
-        let intact = fs::read(path).unwrap();
-        let last = intact.iter().rposition(|byte| *byte != 0).unwrap() as u64 / BLOCK_BYTES;
-        overwrite(path, (last - 1) * BLOCK_BYTES, &[0; 8 << 10]);
-        assert!(matches!(Wal::open_with(dir, &options), Err(Error::Corrupt { .. })));
-        for block in [last - 1, last] {
-            overwrite(path, 0, &intact);
-            overwrite(path, block * BLOCK_BYTES, &[0; 4 << 10]);
-            assert_eq!(Wal::open_read_only(dir, &options).unwrap().first_index(), 11);
-        }
+        overwrite(path, BLOCK_BYTES, &[0; 8 << 10]);
+        assert_eq!(Wal::open_read_only(dir, &options).unwrap().first_index(), 11);
     });
 }

@@ -60,7 +60,7 @@ pub(crate) fn append_upto(wal: &Wal, last: u64) {
     }
 }
 
-/// Like [`append_upto`], but gives each entry its own frame.
+/// Like [`append_upto`], but syncs after each entry.
 pub(crate) fn sync_each_upto(wal: &Wal, last: u64) {
     for index in wal.last_index() + 1..=last {
         append_upto(wal, index);
@@ -89,7 +89,8 @@ pub(crate) fn checked_indices(wal: &Wal) -> Vec<u64> {
 
 pub(crate) fn log_files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir.join("seg")).unwrap().map(|file| file.unwrap().path());
-    let mut files: Vec<_> = paths.filter(|path| path.extension().unwrap() == "seg").collect();
+    let mut files: Vec<_> =
+        paths.filter(|path| path.extension().is_some_and(|it| it == "seg")).collect();
     files.sort();
     files
 }
@@ -107,8 +108,21 @@ pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
+/// Copies a log. The copy of an open log is what a kill would leave.
+pub(crate) fn copy_of(dir: &Path) -> tempfile::TempDir {
+    let copy = kit::scratch::dir();
+    fs::create_dir(copy.path().join("ckpt")).unwrap();
+    for (path, bytes) in contents(dir) {
+        let path = copy.path().join(path.strip_prefix(dir).unwrap());
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    copy
+}
+
 /// Returns the file and the offset of the first occurrence of `needle` below `dir`.
 pub(crate) fn find(dir: &Path, needle: &[u8]) -> Option<(PathBuf, u64)> {
+    // The tail file may have a second copy, which sorts after the log files.
     contents(dir).into_iter().find_map(|(path, bytes)| {
         Some((path, bytes.windows(needle.len()).position(|window| window == needle)? as u64))
     })

@@ -82,24 +82,6 @@ fn truncation_near_the_log_start_keeps_the_entries_in_older_files() {
 }
 
 #[test]
-fn only_a_truncation_that_removes_entries_raises_the_format_version() {
-    for (secrets, before, after) in [(&[][..], 5, 7), (&[1], 6, 8)] {
-        on_default_backend(|dir, options| {
-            let version = || fs::read(dir.join("META")).unwrap()[12];
-            let options = encrypted(options, secrets);
-            let wal = Wal::open_with(dir, &options).unwrap();
-            append_upto(&wal, 10);
-            wal.truncate_after(10).and(wal.truncate_after(u64::MAX)).unwrap();
-            assert_eq!((wal.last_index(), version()), (10, before));
-            wal.truncate_after(9).unwrap();
-            assert_eq!(version(), after);
-            assert!(checked_indices(&reopen(wal, dir, &options)).into_iter().eq(1..=9));
-            assert_eq!(version(), after);
-        });
-    }
-}
-
-#[test]
 fn truncation_stops_at_the_newest_checkpoint() {
     on_backends(|dir, options| {
         let wal = Wal::open_with(dir, &options).unwrap();

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::format::BLOCK_BYTES;
+use crate::log::building::LogWrite;
 use crate::log::index::FrameRef;
 use crate::log::{Acknowledged, Log};
 use crate::options::{OnDamage, Options};
@@ -82,6 +83,8 @@ fn input(held: &[u32], on_damage: OnDamage) -> RecoveryInput<'_> {
         checkpoints: &[],
         held,
         closed_seq: 0,
+        tail: None,
+        keeps_marks: false,
         has_returned: false,
         on_damage,
         marked_kind: Some(MARKED_KIND),
@@ -160,8 +163,8 @@ impl Model {
             let ready = self.used.iter().position(|used| !used);
             let ready = ready.map(|slot| u32::try_from(slot).unwrap());
             let mut acknowledged = Acknowledged::default();
-            let built = self.log.next_frame(self.now_us, ready, &mut acknowledged, &mut NoCache);
-            let Some(built) = built else { return frames };
+            let built = self.log.next_write(self.now_us, ready, &mut acknowledged, &mut NoCache);
+            let Some(LogWrite::Slot(built)) = built else { return frames };
             if built.opens.is_some() {
                 self.used[built.slot as usize] = true;
             }
@@ -181,7 +184,7 @@ impl Model {
             let frames = self.build();
             for built in &frames {
                 self.write(built);
-                self.log.complete(built.seq, self.now_us);
+                self.log.complete(Some(built.seq), self.now_us);
             }
             if frames.is_empty() && self.log.is_settled(true) {
                 return;
@@ -241,7 +244,7 @@ fn small_log() -> Model {
     model.append(None, 7, 1, 700);
     for built in model.build() {
         model.write(&built);
-        model.log.complete(built.seq, 0);
+        model.log.complete(Some(built.seq), 0);
     }
     model
 }
@@ -450,7 +453,7 @@ fn torn_roll_is_truncated_for_all_sector_subsets() {
         } else {
             for built in frames {
                 model.write(&built);
-                model.log.complete(built.seq, 0);
+                model.log.complete(Some(built.seq), 0);
             }
         }
     }
@@ -594,7 +597,7 @@ fn lost_write_that_reopened_slot_is_detected_at_any_length() {
         model.append(None, 3, 1, bytes);
         let lost = model.build();
         assert_eq!((lost.len(), lost[0].slot, lost[0].opens.is_some()), (1, 0, true));
-        model.log.complete(lost[0].seq, 0);
+        model.log.complete(Some(lost[0].seq), 0);
         model.append(None, 4, 1, 20);
         for built in model.build() {
             model.write(&built);

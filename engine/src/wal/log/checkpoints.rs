@@ -16,16 +16,16 @@ impl<D: Disk> SharedLog<D> {
         self.make_durable(index)?;
         let _checkpoints = self.checkpoints.lock();
         let mut state = self.driver.lock();
-        if index == newest_index(&state.engine) {
+        if index == state.engine.newest_checkpoint_index() {
             return Ok(());
         }
+        check_not_trimmed(&state.engine, index)?;
         self.prepare_checkpoint(&mut state, body)?;
         // Another thread may have truncated the log while this one was waiting.
         kept.check(index)?;
         self.write_checkpoint(&mut state, index, CheckpointOrigin::Local, body)?;
         self.await_space(&mut state)?;
-        // If the disk is too full for the mark, the older checkpoint still records the log start.
-        self.await_start(&mut state)?;
+        self.await_marks(&mut state)?;
         self.release_trimmed(state);
         Ok(())
     }
@@ -33,6 +33,13 @@ impl<D: Disk> SharedLog<D> {
     pub(crate) fn last_checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
         let _checkpoints = self.checkpoints.lock();
         let mut state = self.driver.lock();
+        if let Some(index) = state.engine.lost_checkpoint() {
+            let what = format!(
+                "the checkpoint at entry {index} is corrupt or missing, and a trim has discarded \
+                 its fallback"
+            );
+            return Err(Error::Corrupt { what });
+        }
         let Some(info) = state.engine.checkpoints().first().copied() else { return Ok(None) };
         let mut body = Vec::new();
         while (body.len() as u64) < info.body_bytes {
@@ -51,6 +58,28 @@ impl<D: Disk> SharedLog<D> {
         let _checkpoints = self.checkpoints.lock();
         let mut state = self.driver.lock();
         self.drop_fallback(&mut state)?;
+        self.release_trimmed(state);
+        Ok(())
+    }
+
+    pub(crate) fn trim_before(&self, first: u64) -> Result<(), Error> {
+        let (index, (kept, _)) = (first.saturating_sub(1), self.track_last_index());
+        self.make_durable(index)?;
+        let checkpoints = self.checkpoints.lock();
+        let mut state = self.driver.lock();
+        kept.check(index)?;
+        state.missing_files().map_or(Ok(()), Err)?;
+        let newest = state.engine.checkpoints().first().filter(|info| info.body_bytes > 0);
+        if let Some(checkpoint) = newest.map(|info| info.at.index).filter(|at| *at < index) {
+            return Err(Error::NotCheckpointed { index: first, checkpoint });
+        }
+        state.engine.trim_upto(Position { index, term: TERM });
+        drop(checkpoints);
+        self.await_marks(&mut state)?;
+        // Only a log that is short of space waits until the files are free.
+        if state.engine.lacks_next_slot() {
+            self.await_space(&mut state)?;
+        }
         self.release_trimmed(state);
         Ok(())
     }
@@ -127,7 +156,7 @@ impl<D: Disk> SharedLog<D> {
     pub(super) fn drop_fallback(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
         state.engine.drop_fallback();
         self.await_space(state)?;
-        if self.await_start(state)? { Ok(()) } else { Err(state.full()) }
+        self.await_marks(state)
     }
 
     /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
@@ -147,18 +176,13 @@ impl<D: Disk> SharedLog<D> {
             state.missing_files().map(Err).or(is_done.then_some(Ok(())))
         })?
     }
-
-    /// Waits until the log start is durable. Returns false if the disk is too full to record it.
-    fn await_start(&self, state: &mut Guard<'_, D>) -> Result<bool, Error> {
-        self.driver.run_until(state, Claim::Nothing, |state| {
-            state.engine.is_log_start_durable().map(Ok).or_else(|| state.missing_files().map(Err))
-        })?
-    }
 }
 
-/// Returns the index of the newest checkpoint, or 0.
-pub(super) fn newest_index(engine: &Engine<impl Disk>) -> u64 {
-    engine.checkpoints().first().map_or(0, |newest| newest.at.index)
+/// Checks that the log continues from entry `index`, unless a checkpoint has a better error.
+pub(super) fn check_not_trimmed(engine: &Engine<impl Disk>, index: u64) -> Result<(), Error> {
+    let start = engine.log_start().index;
+    let is_trimmed = (engine.newest_checkpoint_index()..start).contains(&index);
+    if is_trimmed { Err(Error::Trimmed { first: start + 1 }) } else { Ok(()) }
 }
 
 /// Reserves space for a checkpoint of the newest one's size, but at least `bytes_min`.

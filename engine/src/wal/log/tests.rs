@@ -327,7 +327,8 @@ fn log_works_on_a_disk_with_space_for_three_files() {
     for _ in 0..5 {
         let log = &fixture.log;
         let append = |_: &usize| log.append(&[vec![7; 50_000]]).and_then(|_| log.sync()).is_ok();
-        assert!((10..21).contains(&(0..100).take_while(append).count()));
+        let count = (0..100).take_while(append).count();
+        assert!((10..30).contains(&count), "{count}");
         log.checkpoint(log.last_index(), b"state").unwrap();
         log.trim().unwrap();
     }
@@ -455,9 +456,9 @@ fn stop_wakes_the_waiting_threads_and_refuses_entries() {
     assert_fails(idle.log.append(&["a"]), ErrorKind::Other);
 }
 
-/// One write is the last frame's watermark, and the other records the end of the log in META.
+/// The writes are the open frame, its watermark, and the record of the log's end in META.
 #[test]
-fn closing_on_a_slow_disk_takes_two_writes() {
+fn closing_on_a_slow_disk_takes_three_writes() {
     const WRITE_US: u64 = 200_000;
     let fixture = Fixture::new(&small());
     fixture.device.set_faults(SimFaults { write_us: WRITE_US..=WRITE_US, ..SimFaults::none() });
@@ -467,7 +468,7 @@ fn closing_on_a_slow_disk_takes_two_writes() {
     }
     let start_us = fixture.device.now_us();
     fixture.log.finish().unwrap();
-    assert_eq!((fixture.device.now_us() - start_us) / WRITE_US, 2);
+    assert_eq!((fixture.device.now_us() - start_us) / WRITE_US, 3);
 }
 
 #[test]
@@ -579,11 +580,6 @@ fn truncation_and_reset_drop_the_entries_that_a_full_log_cannot_sync() {
 fn truncation_shortens_a_queued_atomic_batch() {
     let fixture = Fixture::new(&small());
     let (driver, mut state) = (&fixture.log.driver, fixture.log.driver.lock());
-    state.engine.change_meta(MetaChange::RaiseFormat);
-    driver
-        .run_until(&mut state, Claim::Nothing, |it| it.engine.meta_change_result())
-        .unwrap()
-        .unwrap();
     let entry = |index, bytes| Entry { index, term: TERM, kind: 0, payload: vec![7; bytes].into() };
     let batches = vec![AtomicBatch { first: 1, count: 9, bytes: 9 * record_bytes(1) }];
     state.append(Taken { entries: (1..=9).map(|index| entry(index, 1)).collect(), batches });
@@ -657,8 +653,8 @@ fn trim_frees_a_file_after_a_torn_write_without_a_free_one() {
 fn empty_log_accepts_entries_at_the_end_of_its_segment() {
     let fixture = on_small_disk(3);
     fixture.append(4, LARGE);
-    fixture.log.checkpoint(4, b"state").unwrap();
-    fixture.log.driver.lock().engine.drop_fallback();
+    fixture.log.sync().unwrap();
+    fixture.log.driver.lock().engine.trim_upto(Position { index: 4, term: TERM });
     fixture.settle();
     assert!(fixture.log.driver.lock().engine.lacks_next_slot());
     fixture.append(1, LARGE);

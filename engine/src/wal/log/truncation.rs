@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::SharedLog;
-use super::checkpoints::newest_index;
+use super::checkpoints::check_not_trimmed;
 use crate::disk::Disk;
-use crate::engine::MetaChange;
 use crate::format::NUMBER_MAX;
 use crate::wal::Error;
 use crate::wal::commit::{Pause, TERM};
@@ -37,12 +36,16 @@ impl<D: Disk> SharedLog<D> {
         // Lock the checkpoints before pausing appends, so that appends do not wait for another
         // thread's checkpoint.
         let (_checkpoints, pause) = (self.checkpoints.lock(), self.driver.commit.pause());
-        let newest = newest_index(&self.driver.lock().engine);
+        let (newest, start) = {
+            let engine = &self.driver.lock().engine;
+            check_not_trimmed(engine, index)?;
+            (engine.newest_checkpoint_index(), engine.log_start().index)
+        };
         if index < newest {
             return Err(Error::StaleCheckpoint { index, newest });
         }
         let synced = self.sync_unless_full()?;
-        self.truncate_paused(&pause, synced.min(index.saturating_sub(1)).max(newest))?;
+        self.truncate_paused(&pause, synced.min(index.saturating_sub(1)).max(newest).max(start))?;
         let mut state = self.driver.lock();
         if index > newest {
             self.prepare_checkpoint(&mut state, body)?;
@@ -73,7 +76,8 @@ impl<D: Disk> SharedLog<D> {
     /// Also waits for an earlier truncation or reset that has failed, and is still queued.
     fn truncate_paused(&self, pause: &Pause<'_>, last: u64) -> Result<(), Error> {
         if last < self.last_index() {
-            self.prepare_truncation(last)?;
+            check_after_checkpoints(&self.driver.lock().engine, last)?;
+            self.sync_unless_full()?;
             let mut state = self.driver.lock();
             check_after_checkpoints(&state.engine, last)?;
             state.append(pause.take());
@@ -96,16 +100,6 @@ impl<D: Disk> SharedLog<D> {
         self.driver.await_write(state, write)
     }
 
-    fn prepare_truncation(&self, last: u64) -> Result<(), Error> {
-        let is_format_raised = {
-            let engine = &self.driver.lock().engine;
-            check_after_checkpoints(engine, last)?;
-            engine.meta().may_have_tombstones()
-        };
-        self.sync_unless_full()?;
-        if is_format_raised { Ok(()) } else { self.change_meta(MetaChange::RaiseFormat) }
-    }
-
     /// Syncs as many entries as the log has room for, and returns the index of the last of them.
     fn sync_unless_full(&self) -> Result<u64, Error> {
         match self.sync() {
@@ -123,8 +117,14 @@ impl Kept {
     }
 }
 
-/// Checks that no checkpoint, durable or in progress, contains an entry after `last`.
+/// Checks that no checkpoint, durable or in progress, contains an entry after `last`, and that no
+/// such entry is trimmed.
 fn check_after_checkpoints(engine: &Engine<impl Disk>, last: u64) -> Result<(), Error> {
-    let checkpoint = newest_index(engine).max(engine.checkpoint_in_progress().unwrap_or(0));
-    if last < checkpoint { Err(Error::Checkpointed { index: last, checkpoint }) } else { Ok(()) }
+    let checkpoint =
+        engine.newest_checkpoint_index().max(engine.checkpoint_in_progress().unwrap_or(0));
+    if last < checkpoint {
+        Err(Error::Checkpointed { index: last, checkpoint })
+    } else {
+        check_not_trimmed(engine, last)
+    }
 }

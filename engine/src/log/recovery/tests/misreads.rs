@@ -94,7 +94,7 @@ fn write_uncovered(model: &mut Model, index: u64, bytes: usize) {
     model.append(None, index, 1, bytes);
     for built in model.build() {
         model.write(&built);
-        model.log.complete(built.seq, 0);
+        model.log.complete(Some(built.seq), 0);
     }
 }
 
