@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A slot's pages are dropped before the first read of its next segment.
+//! - All reads of a segment use the same file, so one verified frame header vouches for it.
 //! - Only [`Access::Sequential`] reads beyond the requested pages.
 //! - A log keeps at most [`DESCRIPTORS_MAX`] descriptors, and all logs together at most a sixteenth
 //!   of the process's limit. Beyond that, a descriptor lasts for one read.
@@ -25,6 +26,7 @@ use rustix::io::{Errno, pread, retry_on_intr};
 use rustix::process::{Resource, getrlimit};
 
 use super::encrypted::decrypt_file;
+use super::expected::{Inode, inode_of};
 use crate::format::{BLOCK_BYTES, slot_path};
 use crate::keyring::Cipher;
 
@@ -60,9 +62,15 @@ pub(crate) struct CachedFiles {
 struct Files {
     /// Oldest first.
     open: VecDeque<(SegmentId, Access, Arc<Descriptor>)>,
-    /// The salt of the segment that was last read in each slot, or `None` if that segment has been
-    /// released.
-    salts: BTreeMap<u32, Option<u64>>,
+    /// The segment that was last read in each slot, or `None` if that segment has been released.
+    read: BTreeMap<u32, Option<Identity>>,
+}
+
+/// A segment's salt, and the device and inode of its file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Identity {
+    salt: u64,
+    inode: Inode,
 }
 
 /// A descriptor that is part of [`PROCESS_COUNT`].
@@ -106,9 +114,9 @@ impl CachedFiles {
     pub(crate) fn segments(&self) -> Vec<SegmentId> {
         let files = self.files.read();
         files
-            .salts
+            .read
             .iter()
-            .filter_map(|(&slot, &salt)| Some(SegmentId { slot, salt: salt? }))
+            .filter_map(|(&slot, &it)| Some(SegmentId { slot, salt: it?.salt }))
             .collect()
     }
 
@@ -118,7 +126,10 @@ impl CachedFiles {
         {
             let mut files = self.files.write();
             files.open.retain(|(open, ..)| *open != segment);
-            files.salts.get_mut(&segment.slot).and_then(|it| it.take_if(|it| *it == segment.salt));
+            files
+                .read
+                .get_mut(&segment.slot)
+                .and_then(|it| it.take_if(|it| it.salt == segment.salt));
         }
         // A file that cannot be opened was returned, or loses its pages before its next read.
         self.open(segment.slot).and_then(|file| file.advise(0, None, Advice::DontNeed)).ok();
@@ -130,11 +141,18 @@ impl CachedFiles {
             if let Some(file) = files.find(segment, access) {
                 return Ok(file);
             }
-            files.salts.get(&segment.slot).copied()
+            files.read.get(&segment.slot).copied()
         };
         let file = Arc::new(self.open(segment.slot)?);
-        if earlier.is_some_and(|salt| salt != Some(segment.salt)) {
-            file.advise(0, None, Advice::DontNeed)?;
+        let identity = Identity { salt: segment.salt, inode: inode_of(&fs::fstat(&file.0)?) };
+        match earlier {
+            None => {}
+            Some(Some(earlier)) if earlier == identity => {}
+            // The directory was moved, and the path now leads to another log.
+            Some(Some(earlier)) if earlier.salt == identity.salt => {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            Some(_) => file.advise(0, None, Advice::DontNeed)?,
         }
         let advice = match access {
             Access::Random => Advice::Random,
@@ -142,7 +160,9 @@ impl CachedFiles {
         };
         file.advise(0, None, advice)?;
         let share = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / LIMIT_DIVISOR;
-        self.files.write().keep(segment, access, &file, share);
+        let mut files = self.files.write();
+        files.read.insert(segment.slot, Some(identity));
+        files.keep(segment, access, &file, share);
         Ok(file)
     }
 
@@ -168,7 +188,6 @@ impl Files {
     /// Keeps `file` open, and closes the oldest descriptors while there are too many. `share` is
     /// the limit of the process.
     fn keep(&mut self, segment: SegmentId, access: Access, file: &Arc<Descriptor>, share: u64) {
-        self.salts.insert(segment.slot, Some(segment.salt));
         self.open.retain(|(open, open_access, _)| {
             open.slot != segment.slot || (*open == segment && *open_access != access)
         });

@@ -3,7 +3,7 @@
 //! All payloads have the same length and checksum, so a checksum cannot hide a missing check.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
+use std::{fs, thread};
 
 use engine::Wal;
 use engine::wal::Error;
@@ -68,6 +68,27 @@ fn trim_and_reset_remove_indexed_entries_and_batched_neighbors() {
         assert_reads(&wal, 111..=200, 0);
         wal.reset(10_000, b"").unwrap();
         assert_trimmed([201, 150]);
+    });
+}
+
+/// Regression: a file that was opened by its path belonged to the other log.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the rename need not be durable")]
+fn read_after_a_move_returns_no_entry_of_the_log_at_the_old_path() {
+    on_default_backend(|dir, mut options| {
+        for (version, name) in ["log", "twin"].into_iter().enumerate() {
+            let wal = Wal::open_with(dir.join(name), &options).unwrap();
+            for _ in 0..BEYOND_MEMORY / 100 {
+                append(&wal, 100, version);
+            }
+        }
+        options.preload = true;
+        let wal = Wal::open_read_only(dir.join("log"), &options).unwrap();
+        fs::rename(dir.join("log"), dir.join("moved")).unwrap();
+        fs::rename(dir.join("twin"), dir.join("log")).unwrap();
+        for index in (1..BEYOND_MEMORY).step_by(7) {
+            assert!(wal.read(index).unwrap() == payload(index, 0), "{index}");
+        }
     });
 }
 
