@@ -58,7 +58,9 @@ COMPARE = f"{BENCH} compare --age 10 --settle 0.3"
 WORK = "put:1x1,put:30x33,get:1x1,get:30x33"
 
 WAL = Command(
-    "write-ahead-log", "cargo bench --features rivals --bench append-rivals -- --millis 700 --only one,together,batches,recovery,space", 240
+    "write-ahead-log",
+    "cargo bench --features rivals --bench append-rivals -- --millis 700 --only one,together,batches,recovery,space,flushes",
+    240,
 )
 KAFKA = Command("kafka", "tests/figures/kafka.py --rounds 5", 300)
 LIBRARIES = Command(

@@ -30,6 +30,8 @@ COSTS = {
     "Repeated reads/s of 1,000 random entries, warm cache": ("recovery", "warm_reads_per_s", 1),
     "Disk space of a new log with one entry, in MiB": ("space", "new_bytes", 2**20),
     "Disk space per 100-byte entry, synced every 10 ms, in bytes": ("space", "paused_bytes", 1),
+    "Device flushes per vote": ("flushes", "per_vote", 1),
+    "Device flushes per consumed and trimmed job": ("flushes", "per_job", 1),
 }
 
 

@@ -1,7 +1,7 @@
 //! Runs the append workloads on each system.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{fmt, fs, thread};
 
@@ -12,6 +12,7 @@ use engine::{Options, Status};
 use log_driver::{Driver, RawWriter, noise, now};
 
 use crate::Result;
+use crate::files::Device;
 use crate::logs::{ENTRY_BYTES, Log, Mode, System, Writer};
 
 const BLOCK_BYTES: usize = 4096;
@@ -41,8 +42,7 @@ pub(crate) struct Appended {
 /// All systems under test, opened once and reused in every round.
 pub(crate) struct Appends {
     payload: Bytes,
-    /// The statistics file of the block device.
-    device: PathBuf,
+    device: Device,
     raw: RawWriter,
     log: Driver,
     /// The log for batches, which has smaller frames.
@@ -57,11 +57,9 @@ impl Appends {
         let subdir = |name| fs::create_dir(dir.join(name)).map(|()| dir.join(name));
         let halves = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
         let open = |system: &System| Ok((*system, system.open(dir, backend, Mode::Recycle)?));
-        let device = rustix::fs::stat(dir)?.st_dev;
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         Ok(Appends {
             payload: noise(ENTRY_BYTES),
-            device: format!("/sys/dev/block/{major}:{minor}/stat").into(),
+            device: Device::of(dir)?,
             raw: RawWriter::create(&subdir("raw")?, backend)?,
             log: Driver::create(&subdir("log")?, backend, &Options::default())?,
             halves: Driver::create(&subdir("halves")?, backend, &halves)?,
@@ -83,7 +81,7 @@ impl Appends {
         system: System,
         length: Duration,
     ) -> Result<Appended> {
-        let (device_bytes, started) = (self.device_bytes(), now());
+        let (device_bytes, started) = (self.device.written_bytes(), now());
         let (entries, mut latencies) = match system {
             System::Raw => (self.raw(shape, length)?, Vec::new()),
             System::Holdfast
@@ -99,7 +97,8 @@ impl Appends {
             }
         };
         let entries_per_s = entries / started.elapsed().as_secs_f64();
-        let written = self.device_bytes().zip(device_bytes).map(|(after, before)| after - before);
+        let written =
+            self.device.written_bytes().zip(device_bytes).map(|(after, before)| after - before);
         Ok(Appended {
             entries_per_s,
             p99_us: p99_us(&mut latencies),
@@ -110,12 +109,6 @@ impl Appends {
     /// Describes the event loop's frames in the last round, with one line per workload.
     pub(crate) fn notes(&self) -> Vec<String> {
         self.frames.iter().map(|(name, frames)| format!("{name}: {frames}")).collect()
-    }
-
-    /// The bytes written to the device since boot, by all processes.
-    fn device_bytes(&self) -> Option<u64> {
-        let statistics = fs::read_to_string(&self.device).ok()?;
-        Some(statistics.split_whitespace().nth(6)?.parse::<u64>().ok()? * 512)
     }
 
     /// Serves all writers on this thread, and returns the latency of each batch.

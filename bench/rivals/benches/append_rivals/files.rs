@@ -2,11 +2,37 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, fadvise};
 
 use crate::Result;
+
+/// The counters of a block device, since boot and for all processes.
+pub(crate) struct Device {
+    statistics: PathBuf,
+}
+
+impl Device {
+    /// Returns the device that holds `path`.
+    pub(crate) fn of(path: &Path) -> Result<Device> {
+        let device = rustix::fs::stat(path)?.st_dev;
+        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        Ok(Device { statistics: format!("/sys/dev/block/{major}:{minor}/stat").into() })
+    }
+
+    pub(crate) fn written_bytes(&self) -> Option<u64> {
+        Some(self.counter(6)? * 512)
+    }
+
+    pub(crate) fn flushes(&self) -> Option<u64> {
+        self.counter(15)
+    }
+
+    fn counter(&self, column: usize) -> Option<u64> {
+        fs::read_to_string(&self.statistics).ok()?.split_whitespace().nth(column)?.parse().ok()
+    }
+}
 
 /// Drops the files below `path` from the page cache.
 pub(crate) fn evict(path: &Path) -> Result<()> {

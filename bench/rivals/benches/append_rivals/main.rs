@@ -16,6 +16,7 @@ use engine::disk::open::Backend;
 
 mod appends;
 mod files;
+mod flushes;
 mod logs;
 mod reads;
 mod report;
@@ -57,7 +58,7 @@ struct Cli {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "one,together,batches,recovery,neighbors,space,async"
+        default_value = "one,together,batches,recovery,neighbors,space,flushes,async"
     )]
     only: Vec<Workload>,
     /// Payload in each log of the workload `recovery`, in MiB
@@ -95,6 +96,8 @@ enum Workload {
     Neighbors,
     /// Measures the disk space of a new log, and of a writer that pauses.
     Space,
+    /// Counts the device flushes of a vote, and of a consumed and trimmed job, on `Wal`.
+    Flushes,
     /// 1,000 async writers beside 64 blocking writers, on `Wal`.
     Async,
 }
@@ -105,7 +108,11 @@ impl Workload {
             Workload::One => Some(Shape { name: "one writer", writers: 1, batch: 1 }),
             Workload::Together => Some(Shape { name: "64 writers", writers: 64, batch: 1 }),
             Workload::Batches => Some(Shape { name: "16 x 64", writers: 16, batch: 64 }),
-            Workload::Recovery | Workload::Neighbors | Workload::Space | Workload::Async => None,
+            Workload::Recovery
+            | Workload::Neighbors
+            | Workload::Space
+            | Workload::Flushes
+            | Workload::Async => None,
         }
     }
 }
@@ -142,6 +149,11 @@ fn main() -> Result<()> {
             .map(|(system, space)| Row { name: system.name(), rounds: vec![space] })
             .collect();
         report.notes.push("space: one round, with the default configuration of each log".into());
+    }
+    if cli.only.contains(&Workload::Flushes) {
+        let dir = tempfile::tempdir_in(&cli.dir)?;
+        let rounds = flushes::measure(dir.path(), backend, cli.rounds)?;
+        report.flushes = vec![Row { name: System::Wal.name(), rounds }];
     }
     let text = if cli.json { report.to_json() } else { report.to_string() };
     Ok(write!(stdout(), "{text}")?)

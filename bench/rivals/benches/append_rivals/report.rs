@@ -7,6 +7,7 @@ use bench_report::table::{Table, cell};
 use serde_json::{Value, json};
 
 use crate::appends::Appended;
+use crate::flushes::Flushes;
 use crate::reads::Recovered;
 use crate::space::Space;
 use crate::tasks::Served;
@@ -36,6 +37,10 @@ const SPACE: [Figure<Space>; 2] = [
     ("new_bytes", "bytes of a new log with one entry", |it| Some(it.new_bytes), short),
     ("paused_bytes", "bytes per 100-byte entry, 10 ms pauses", |it| Some(it.paused_bytes), short),
 ];
+const FLUSHES: [Figure<Flushes>; 2] = [
+    ("per_vote", "flushes per vote", |it| it.per_vote, short),
+    ("per_job", "flushes per consumed and trimmed job", |it| it.per_job, short),
+];
 const TASKS: [Figure<Served>; 3] = [
     ("entries_per_s", "entries/s", |it| Some(it.entries_per_s), short),
     ("p99_us", "p99", |it| it.p99_us, time),
@@ -53,6 +58,8 @@ pub(crate) struct Report {
     pub(crate) neighbors: Vec<Row<Option<u64>>>,
     /// `Wal` is the last row.
     pub(crate) space: Vec<Row<Space>>,
+    /// `Wal` is the only row.
+    pub(crate) flushes: Vec<Row<Flushes>>,
     /// The async writers are the last row.
     pub(crate) tasks: Vec<Row<Served>>,
     pub(crate) notes: Vec<String>,
@@ -91,6 +98,7 @@ impl Report {
             .chain(figures_json("recovery", &self.reads, &RECOVERY))
             .chain(figures_json("neighbors", &self.neighbors, &NEIGHBORS))
             .chain(figures_json("space", &self.space, &SPACE))
+            .chain(figures_json("flushes", &self.flushes, &FLUSHES))
             .chain(figures_json("async", &self.tasks, &TASKS))
             .collect();
         format!("{}\n", json!({ "rows": rows }))
@@ -134,6 +142,7 @@ impl fmt::Display for Report {
             figures_table("recovery", "Wal", &self.reads, &RECOVERY),
             figures_table("neighbors", "Wal", &self.neighbors, &NEIGHBORS),
             figures_table("space", "Wal", &self.space, &SPACE),
+            figures_table("flushes", "Wal", &self.flushes, &FLUSHES),
             figures_table("async", "tasks", &self.tasks, &TASKS),
         ];
         tables.iter().flatten().try_for_each(|table| writeln!(f, "{table}"))?;
