@@ -13,7 +13,7 @@
 //!   first frame opens a new segment instead.
 //! - A slot is released only when the header of the newest segment is durable, and no live
 //!   entry is stored in or before the slot.
-//! - An [`AtomicBatch`] is written in one frame.
+//! - A [`Run`] is written in one frame.
 //! - A block of a log frame is never rewritten during the lifetime of its segment.
 //! - The open frame is the frame after `built_seq`. It only appends, and all earlier frames are
 //!   durable.
@@ -25,7 +25,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 use self::building::Joined;
 use self::pace::Pace;
-use self::queue::{AtomicBatch, Queued, Replacements};
+use self::queue::{Queued, Replacements};
 use self::tail::TailWriter;
 use crate::damage::Damage;
 use crate::format::{BLOCK_BYTES, TERM_UNKNOWN};
@@ -40,6 +40,7 @@ use crate::segment::frame::{LogTag, Staged, record_bytes};
 use crate::segment::header::Segment;
 use crate::segment::kind::SegmentKind;
 use crate::segment::recent::{RecentFrames, SharedFrames};
+use crate::segment::run::Run;
 use crate::segment::scan::{FrameRun, Scan};
 use crate::segment::slots::Purpose;
 use crate::segment::writer::SegmentWriter;
@@ -459,12 +460,11 @@ impl Log {
     /// Queues a write.
     ///
     /// Requires:
-    /// - The `batches` are ascending ranges of the entries, and each fits the largest frame.
     /// - The entries are consecutive and within the size limit, and extend the log or replace a
     ///   suffix after the log start.
     /// - Each repair is for a corrupt entry, has that entry's term, and is not replaced by a queued
     ///   item.
-    pub(crate) fn append(&mut self, append: Append, batches: &[AtomicBatch]) {
+    pub(crate) fn append(&mut self, append: Append) {
         let Append { write, hard_state, reset, repairs, entries } = append;
         if let Some(hard_state) = hard_state
             && hard_state != self.queued_hard_state
@@ -484,15 +484,24 @@ impl Log {
         for entry in repairs {
             self.append_repair(entry);
         }
-        let mut batches = batches.iter().peekable();
         for entry in entries {
-            if let Some(batch) = batches.next_if(|batch| batch.first == entry.index) {
-                assert!(self.options.fits_frame(batch.count, batch.bytes));
-                self.queue.push_back(Queued::Batch(*batch));
-            }
             self.append_entry(entry);
         }
-        assert!(batches.next().is_none());
+        self.queue.push_back(Queued::End(write));
+    }
+
+    /// Queues the write with the number `write`, which appends `runs`.
+    ///
+    /// Requires: each run continues the log, and fits the largest frame.
+    pub(crate) fn append_runs(&mut self, write: u64, runs: Vec<Run>) {
+        for run in runs {
+            assert!(run.first().index == self.queued_last.index + 1);
+            assert!(self.options.fits_frame(run.count(), run.body_bytes()));
+            self.replacements.queue();
+            self.queued_last = run.last();
+            self.queued_bytes += run.body_bytes();
+            self.queue.push_back(Queued::Run(run));
+        }
         self.queue.push_back(Queued::End(write));
     }
 
@@ -524,11 +533,24 @@ impl Log {
                 remaining -= 1;
                 false
             }
-            Queued::Batch(batch) => batch.keep_upto(last),
+            Queued::Run(run) if run.first().index > last => {
+                self.queued_bytes -= run.body_bytes();
+                self.replacements.unqueue();
+                remaining -= run.count() as u64;
+                false
+            }
+            Queued::Run(run) if run.last().index > last => {
+                remaining -= run.last().index - last;
+                self.queued_bytes -= run.body_bytes();
+                run.truncate_after(last);
+                self.queued_bytes += run.body_bytes();
+                true
+            }
             Queued::HardState(_)
             | Queued::Reset(_)
             | Queued::Truncate(_)
             | Queued::Entry(_)
+            | Queued::Run(_)
             | Queued::Repair(_)
             | Queued::End(_) => true,
         });

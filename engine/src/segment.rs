@@ -5,7 +5,7 @@
 //! slot      a preallocated, reused file of fixed name and size slots, pins, zero_fill,
 //!                                                              surplus, returning
 //! segment   one use of a slot: a header and frames             header, reader
-//! frame     one durable write: a header and records            frame, writer, recent
+//! frame     one durable write: a header and records            frame, run, writer, recent
 //! ```
 //!
 //! This layer knows records, but not their meaning for the log.
@@ -21,6 +21,7 @@ pub(crate) mod read_buffer;
 pub(crate) mod reader;
 pub(crate) mod recent;
 mod returning;
+pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod slots;
 pub(crate) mod start_mark;

@@ -2,7 +2,7 @@
 
 use super::Engine;
 use crate::disk::Disk;
-use crate::log::queue::AtomicBatch;
+use crate::segment::run::Run;
 use crate::types::{Append, Position};
 
 impl<D: Disk> Engine<D> {
@@ -16,16 +16,18 @@ impl<D: Disk> Engine<D> {
     /// - Each repair is for a faulty entry that no earlier write replaces, and has that entry's
     ///   term if the term is known.
     pub fn append(&mut self, append: Append) {
-        self.append_with_batches(append, &[]);
-    }
-
-    /// Like [`Engine::append`], and writes each of the `batches` of its entries in one frame.
-    pub(crate) fn append_with_batches(&mut self, append: Append, batches: &[AtomicBatch]) {
         if let Some(at) = append.reset {
             let is_backed = self.retained.infos().iter().any(|info| info.at == at);
             assert!(is_backed, "a reset to {at} requires a checkpoint there");
         }
-        self.log.append(append, batches);
+        self.log.append(append);
+    }
+
+    /// Queues the write with the number `write`, which appends `runs`.
+    ///
+    /// Requires: each run continues the log, and fits the largest frame.
+    pub(crate) fn append_runs(&mut self, write: u64, runs: Vec<Run>) {
+        self.log.append_runs(write, runs);
     }
 
     /// Queues the write with the number `write`, which removes the entries after `at`.

@@ -195,7 +195,7 @@ impl Log {
         }
     }
 
-    /// Returns the size of the smallest frame that holds the first queued record or batch.
+    /// Returns the size of the smallest frame that holds the first queued record or run.
     pub(super) fn first_frame_bytes(&self) -> usize {
         let first = self.queue.iter().find_map(Queued::records);
         padded_frame_bytes(first.map_or(0, |(_, bytes)| bytes))
@@ -251,8 +251,17 @@ impl Log {
 
     /// Whether the staged records are entries that replace no others.
     fn only_appends(&self) -> bool {
-        let is_next = |(next, record): (u64, &Staged)| matches!(record, Staged::Entry(entry) if entry.index == next);
-        (self.index.last().index + 1..).zip(&self.staged).all(is_next)
+        let append = |next: u64, record: &Staged| match record {
+            Staged::Entry(entry) if entry.index == next => Some(next + 1),
+            Staged::Run(run) if run.first().index == next => Some(run.last().index + 1),
+            Staged::Entry(_)
+            | Staged::Run(_)
+            | Staged::Repair(_)
+            | Staged::Reset(_)
+            | Staged::Truncate(_)
+            | Staged::Values(_) => None,
+        };
+        self.staged.iter().try_fold(self.index.last().index + 1, append).is_some()
     }
 
     /// Forces the next frame to open a new segment. Only for tests that need several segments.
@@ -295,11 +304,10 @@ impl Log {
         let limit = self.stage_limit();
         let mut body_bytes = 0;
         let mut write = None;
-        // The number of records that this frame has accepted, including all of a batch.
         let mut accepted = 0;
         while let Some(queued) = self.queue.front() {
             let (count, bytes) = queued.records().unwrap_or_default();
-            if count > 0 && self.staged.len() == accepted {
+            if count > 0 {
                 let fits = padded_frame_bytes(body_bytes + bytes) <= limit
                     && accepted + count <= RECORD_COUNT_MAX;
                 if !fits && accepted > 0 {
@@ -313,7 +321,10 @@ impl Log {
                 Queued::HardState(hard_state) => self.hard_state = hard_state,
                 Queued::Reset(at) => self.staged.push(Staged::Reset(at)),
                 Queued::Truncate(at) => self.staged.push(Staged::Truncate(at)),
-                Queued::Batch(_) => {}
+                Queued::Run(run) => {
+                    self.queued_bytes -= bytes;
+                    self.staged.push(Staged::Run(run));
+                }
                 Queued::Entry(entry) => {
                     self.queued_bytes -= bytes;
                     self.staged.push(Staged::Entry(entry));
@@ -358,6 +369,10 @@ impl Log {
                     if self.index.repair(at, frame).expect("append has checked the term") {
                         self.locations.repair(*index, location);
                     }
+                }
+                Staged::Run(run) => {
+                    self.replacements.stage(run.first().index);
+                    self.index.entries(run.first(), run.last()).expect("the run continues the log");
                 }
                 Staged::Values(_) => unreachable!("values are stored in value segments"),
                 Staged::Reset(at) => {
@@ -506,6 +521,10 @@ impl Log {
                 Staged::Entry(entry) => {
                     self.counters.entries += 1;
                     self.counters.payload_bytes += entry.payload.len() as u64;
+                }
+                Staged::Run(run) => {
+                    self.counters.entries += run.count() as u64;
+                    self.counters.payload_bytes += run.payload_bytes() as u64;
                 }
                 Staged::Reset(_) => resets = true,
                 Staged::Repair(_) => repairs = true,

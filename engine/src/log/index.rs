@@ -135,6 +135,14 @@ impl LogIndex {
         Ok(())
     }
 
+    /// Applies the ENTRY records from `first` to `last`, which have one term.
+    pub(crate) fn entries(&mut self, first: Position, last: Position) -> Result<(), Check> {
+        debug_assert!(first.term == last.term && first.index <= last.index);
+        self.entry(first)?;
+        self.last = last;
+        Ok(())
+    }
+
     /// Applies a TRUNCATE record, which makes `at` the last entry. If `at` is below the log start,
     /// the log restarts there. That case occurs only during recovery.
     pub(crate) fn truncate_after(&mut self, at: Position) -> Result<(), Check> {

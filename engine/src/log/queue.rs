@@ -3,25 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::segment::frame::record_bytes;
+use crate::segment::run::Run;
 use crate::types::{Entry, HardState, Position};
-
-/// Consecutive entries that must be written in one frame, so that a crash keeps all or none.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct AtomicBatch {
-    pub(crate) first: u64,
-    pub(crate) count: usize,
-    /// The size of the entries' records, or more after a truncation.
-    pub(crate) bytes: usize,
-}
-
-impl AtomicBatch {
-    /// Removes the entries after `last`, and returns whether any remain.
-    pub(super) fn keep_upto(&mut self, last: u64) -> bool {
-        let kept = usize::try_from((last + 1).saturating_sub(self.first));
-        self.count = self.count.min(kept.unwrap_or(usize::MAX));
-        self.count > 0
-    }
-}
 
 /// One queued change.
 #[derive(Debug)]
@@ -30,9 +13,8 @@ pub(super) enum Queued {
     Reset(Position),
     /// Removes the entries after this position.
     Truncate(Position),
-    /// Announces that the next entries form this batch.
-    Batch(AtomicBatch),
     Entry(Entry),
+    Run(Run),
     /// A replacement copy of an entry whose stored copy is corrupt.
     Repair(Entry),
     /// Marks the end of the write with this number, which is durable once all earlier items are.
@@ -54,7 +36,7 @@ impl Queued {
                 Some((1, record_bytes(entry.payload.len())))
             }
             Queued::Reset(_) | Queued::Truncate(_) => Some((1, record_bytes(0))),
-            Queued::Batch(batch) => Some((batch.count, batch.bytes)),
+            Queued::Run(run) => Some((run.count(), run.body_bytes())),
             Queued::HardState(_) | Queued::End(_) => None,
         }
     }
@@ -65,7 +47,7 @@ impl Queued {
 /// refers to the replacement.
 #[derive(Debug, Default)]
 pub(super) struct Replacements {
-    /// `queued` counts the entries, truncations and resets ever queued, and `staged` those moved
+    /// `queued` counts the entries, runs, truncations and resets ever queued, and `staged` those moved
     /// from the queue into a disk write.
     queued: u64,
     staged: u64,
@@ -85,7 +67,7 @@ impl Replacements {
         self.queued += 1;
     }
 
-    /// Forgets the newest queued entry, which must replace nothing.
+    /// Forgets the newest queued entry or run, which must replace nothing.
     pub(super) fn unqueue(&mut self) {
         assert!(self.waiting.back().is_none_or(|(number, _)| *number < self.queued));
         self.queued -= 1;

@@ -28,6 +28,7 @@ use crate::format::{
 };
 use crate::mutant::{self, Mutant};
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::run::Run;
 use crate::types::{Entry, HardState, Position};
 
 /// A checksum seed derived from the log ID. It ensures that a frame from another log fails its
@@ -337,10 +338,11 @@ pub(crate) struct Record {
     pub(crate) is_intact: bool,
 }
 
-/// A record to be encoded into a frame.
+/// A record, or a run of records, to be encoded into a frame.
 #[derive(Clone, Debug)]
 pub(crate) enum Staged {
     Entry(Entry),
+    Run(Run),
     Repair(Entry),
     Reset(Position),
     Truncate(Position),
@@ -348,19 +350,82 @@ pub(crate) enum Staged {
     Values(Bytes),
 }
 
+/// The fields and the payload of one record to be encoded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Row<'a> {
+    pub(crate) kind: u8,
+    pub(crate) entry_kind: u8,
+    pub(crate) at: Position,
+    pub(crate) payload: &'a [u8],
+    /// The payload's checksum, if it is already known.
+    pub(crate) checksum: Option<u32>,
+}
+
 impl Staged {
-    pub(crate) fn payload(&self) -> &[u8] {
+    /// Returns the number of records.
+    pub(crate) fn count(&self) -> usize {
+        if let Staged::Run(run) = self { run.count() } else { 1 }
+    }
+
+    /// Returns the number of bytes that the records add to a frame body.
+    pub(crate) fn body_bytes(&self) -> usize {
         match self {
-            Staged::Entry(entry) | Staged::Repair(entry) => &entry.payload,
-            Staged::Values(payload) => payload,
-            Staged::Reset(_) | Staged::Truncate(_) => &[],
+            Staged::Entry(Entry { payload, .. })
+            | Staged::Repair(Entry { payload, .. })
+            | Staged::Values(payload) => record_bytes(payload.len()),
+            Staged::Run(run) => run.body_bytes(),
+            Staged::Reset(_) | Staged::Truncate(_) => record_bytes(0),
         }
     }
 
-    /// Returns the number of bytes that this record adds to a frame body.
-    pub(crate) fn body_bytes(&self) -> usize {
-        record_bytes(self.payload().len())
+    /// Returns the number of bytes that the payloads take in a frame, with their padding.
+    pub(crate) fn padded_payload_bytes(&self) -> usize {
+        self.body_bytes() - self.count() * RECORD_HEADER_BYTES
     }
+
+    pub(crate) fn for_each_row(&self, mut visit: impl FnMut(Row<'_>)) {
+        let at = |entry: &Entry| Position { index: entry.index, term: entry.term };
+        let (kind, entry_kind, at, payload): (_, _, _, &[u8]) = match self {
+            Staged::Run(run) => return run.rows().for_each(visit),
+            Staged::Entry(entry) => (RECORD_ENTRY, entry.kind, at(entry), &entry.payload),
+            Staged::Repair(entry) => (RECORD_REPAIR, entry.kind, at(entry), &entry.payload),
+            Staged::Reset(at) => (RECORD_RESET, 0, *at, &[]),
+            Staged::Truncate(at) => (RECORD_TRUNCATE, 0, *at, &[]),
+            Staged::Values(payload) => (RECORD_VALUES, 0, Position::default(), payload),
+        };
+        visit(Row { kind, entry_kind, at, payload, checksum: None });
+    }
+}
+
+impl Row<'_> {
+    pub(crate) fn padded_payload_bytes(&self) -> usize {
+        self.payload.len().next_multiple_of(RECORD_ALIGN_BYTES)
+    }
+
+    /// Overwrites `row` with the fields, and `padded` with the payload and its padding.
+    #[inline]
+    pub(crate) fn encode_into(&self, row: &mut [u8; RECORD_HEADER_BYTES], padded: &mut [u8]) {
+        let Row { kind, entry_kind, at, payload, checksum } = *self;
+        let (copy, padding) = padded.split_at_mut(payload.len());
+        copy.copy_from_slice(payload);
+        padding.fill(0);
+        // The checksum reads the source, because the copy may still be waiting for its cache lines.
+        let checksum = checksum.unwrap_or_else(|| crc(payload));
+        let length = u32::try_from(payload.len()).expect("a frame is at most a quarter of 1 GiB");
+        Writer::new(row)
+            .u32(length)
+            .u32(checksum)
+            .u64(at.index)
+            .u64(at.term)
+            .u8(kind)
+            .u8(entry_kind)
+            .zeros();
+    }
+}
+
+/// Returns the number of rows that `records` take in a record table.
+pub(crate) fn record_count(records: &[Staged]) -> usize {
+    records.iter().map(Staged::count).sum()
 }
 
 /// Returns the number of bytes that a record with this payload size adds to a frame body.
@@ -386,46 +451,21 @@ pub(crate) fn encode(
     let body_bytes: usize = records.iter().map(Staged::body_bytes).sum();
     assert!(frame.len() == padded_frame_bytes(body_bytes));
     let (head, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
-    let (table, mut payloads) = body.split_at_mut(records.len() * RECORD_HEADER_BYTES);
-    for (row, record) in table.as_chunks_mut::<RECORD_HEADER_BYTES>().0.iter_mut().zip(records) {
-        let bytes = record.payload().len();
-        let (payload, rest) = payloads.split_at_mut(bytes.next_multiple_of(RECORD_ALIGN_BYTES));
-        let (payload, padding) = payload.split_at_mut(bytes);
-        payload.copy_from_slice(record.payload());
-        padding.fill(0);
-        encode_row(row, record);
-        payloads = rest;
+    let count = record_count(records);
+    let (table, mut payloads) = body.split_at_mut(count * RECORD_HEADER_BYTES);
+    let mut places = table.as_chunks_mut().0.iter_mut();
+    for record in records {
+        record.for_each_row(|row| {
+            let padded = payloads.split_off_mut(..row.padded_payload_bytes());
+            let (place, padded) = places.next().zip(padded).expect("the frame fits its records");
+            row.encode_into(place, padded);
+        });
     }
     payloads.fill(0);
     header.body_bytes = u32::try_from(body_bytes).expect("a frame is at most a quarter of 1 GiB");
-    header.record_count = u16::try_from(records.len()).expect("the batch is limited");
+    header.record_count = u16::try_from(count).expect("the batch is limited");
     header.table_crc = crc(table);
     header.encode_into(tag, head)
-}
-
-pub(crate) fn encode_row(row: &mut [u8], record: &Staged) {
-    // The checksum reads the source, because the copy may still be waiting for its cache lines.
-    let payload = record.payload();
-    let (kind, entry_kind, at) = match record {
-        Staged::Entry(Entry { index, term, kind, .. }) => {
-            (RECORD_ENTRY, *kind, Position { index: *index, term: *term })
-        }
-        Staged::Repair(Entry { index, term, kind, .. }) => {
-            (RECORD_REPAIR, *kind, Position { index: *index, term: *term })
-        }
-        Staged::Reset(at) => (RECORD_RESET, 0, *at),
-        Staged::Truncate(at) => (RECORD_TRUNCATE, 0, *at),
-        Staged::Values(_) => (RECORD_VALUES, 0, Position::default()),
-    };
-    let length = u32::try_from(payload.len()).expect("a frame is at most a quarter of 1 GiB");
-    Writer::new(row)
-        .u32(length)
-        .u32(crc(payload))
-        .u64(at.index)
-        .u64(at.term)
-        .u8(kind)
-        .u8(entry_kind)
-        .zeros();
 }
 
 /// Decodes a frame's record table and verifies each payload; see [`Record::is_intact`].

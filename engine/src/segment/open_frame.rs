@@ -13,7 +13,7 @@ use crate::buffer::{AlignedBuf, Frame, FramePool};
 use crate::codec::crc;
 use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
 use crate::segment::commit_mark;
-use crate::segment::frame::{FrameHeader, LogTag, Staged, encode_row};
+use crate::segment::frame::{FrameHeader, LogTag, Staged};
 
 /// The size of the records that one block can hold.
 pub(crate) const BODY_BYTES_MAX: usize = BLOCK_BYTES - FRAME_HEADER_BYTES;
@@ -48,16 +48,19 @@ impl OpenFrame {
         self.payloads_start - self.table_end
     }
 
-    /// Adds a record, and returns the offset of its payload in the frame.
+    /// Adds a record or a run, and returns the offset of its last payload in the frame.
     ///
-    /// Requires: the record fits.
+    /// Requires: the records fit.
     pub(crate) fn push(&mut self, record: &Staged) -> usize {
         assert!(record.body_bytes() <= self.room());
-        encode_row(&mut self.block[self.table_end..][..RECORD_HEADER_BYTES], record);
-        self.table_end += RECORD_HEADER_BYTES;
-        self.payloads_start -= record.body_bytes() - RECORD_HEADER_BYTES;
-        let payload = record.payload();
-        self.block[self.payloads_start..][..payload.len()].copy_from_slice(payload);
+        record.for_each_row(|row| {
+            let free = &mut self.block[self.table_end..self.payloads_start];
+            let (place, rest) = free.split_first_chunk_mut().expect("the record fits");
+            let padded_start = rest.len() - row.padded_payload_bytes();
+            row.encode_into(place, &mut rest[padded_start..]);
+            self.table_end += RECORD_HEADER_BYTES;
+            self.payloads_start -= row.padded_payload_bytes();
+        });
         self.payloads_start
     }
 

@@ -18,7 +18,7 @@ use crate::buffer::{Frame, FramePool};
 use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use crate::segment::commit_mark;
 use crate::segment::frame::{
-    FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
+    FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes, record_count,
 };
 use crate::segment::header::{Segment, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
@@ -361,16 +361,16 @@ pub(crate) fn body_bytes(records: &[Staged]) -> usize {
     records.iter().map(Staged::body_bytes).sum()
 }
 
-/// Yields the payload location of each record, for records stored in `frame`.
+/// Yields the location of the first payload of each item of `records`, which `frame` stores.
 pub(crate) fn payload_locations(
     frame: FrameExtent,
     records: &[Staged],
 ) -> impl Iterator<Item = Location> + '_ {
-    let first = FRAME_HEADER_BYTES + records.len() * RECORD_HEADER_BYTES;
+    let first = FRAME_HEADER_BYTES + record_count(records) * RECORD_HEADER_BYTES;
     let first = Location::new(frame.slot, frame.offset()).plus(first);
     records.iter().scan(first, |next, record| {
         let location = *next;
-        *next = location.plus(record.body_bytes() - RECORD_HEADER_BYTES);
+        *next = location.plus(record.padded_payload_bytes());
         Some(location)
     })
 }

@@ -16,19 +16,19 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::BytesMut;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use smallvec::SmallVec;
 
 use super::Error;
 use super::durable::{Durable, Role, Waiters};
-use crate::log::queue::AtomicBatch;
-use crate::segment::frame::record_bytes;
-use crate::{Entry, Options};
+use crate::segment::run::Run;
+use crate::{Options, Position};
 
 /// The term of every entry. Only Raft needs more than one.
 pub(super) const TERM: u64 = 1;
-/// Payloads are copied into shared allocations of this size.
-const ARENA_BYTES: usize = 64 << 10;
+
+/// The entries of one append.
+pub(super) type Runs = SmallVec<Run, 1>;
 
 type Flush = OnceLock<Result<(), Error>>;
 
@@ -46,15 +46,13 @@ pub(super) struct GroupCommit {
 
 #[derive(Default)]
 struct Queue {
-    entries: Vec<Entry>,
-    batches: Vec<AtomicBatch>,
-    /// The size that `entries` will have in the log.
+    runs: Vec<Run>,
+    /// The size that `runs` will have in the log.
     bytes: usize,
-    arena: BytesMut,
     last: u64,
     /// The flushes in progress, oldest first, each with the index of its last entry.
     running: Vec<(u64, Arc<Flush>)>,
-    /// The flush that will take `entries`.
+    /// The flush that will take `runs`.
     next: Option<Arc<Flush>>,
     /// Whether `next` has a [`Leader`].
     is_starting: bool,
@@ -64,24 +62,11 @@ struct Queue {
     is_paused: bool,
 }
 
-/// Whether a crash may split a batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Atomicity {
-    PerEntry,
-    PerBatch,
-}
-
 /// What an append does if the queue is full or paused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WhenBusy {
     Wait,
     Fail,
-}
-
-/// The entries of one flush.
-pub(super) struct Taken {
-    pub(super) entries: Vec<Entry>,
-    pub(super) batches: Vec<AtomicBatch>,
 }
 
 /// The exclusive right to move the end of the log. Appends wait until it is dropped.
@@ -111,14 +96,13 @@ impl GroupCommit {
         self.queue.lock().last
     }
 
-    /// Queues entries and returns their indices, unless more than `bytes_max` are queued already.
+    /// Drains `runs` into the queue and returns their indices, unless more than `bytes_max` are queued already.
     ///
     /// If the call fails because of a pause, later requests complete only after that pause. A caller
     /// that retries after each request would otherwise spin.
     pub(super) fn push(
         &self,
-        payloads: &[impl AsRef<[u8]>],
-        atomicity: Atomicity,
+        runs: &mut Runs,
         bytes_max: usize,
         when_busy: WhenBusy,
     ) -> Option<RangeInclusive<u64>> {
@@ -130,33 +114,17 @@ impl GroupCommit {
             self.waiters.hold();
             return None;
         }
-        let Queue { entries, batches, bytes, arena, last, .. } = &mut *queue;
-        if *bytes > bytes_max {
+        if queue.bytes > bytes_max {
             return None;
         }
-        let (first, bytes_before) = (*last + 1, *bytes);
-        for payload in payloads.iter().map(AsRef::as_ref) {
-            if arena.capacity() < payload.len() {
-                *arena = BytesMut::with_capacity(payload.len().max(ARENA_BYTES));
-            }
-            arena.extend_from_slice(payload);
-            *bytes += record_bytes(payload.len());
-            *last += 1;
-            entries.push(Entry {
-                index: *last,
-                term: TERM,
-                kind: 0,
-                payload: arena.split().freeze(),
-            });
+        let first = queue.last + 1;
+        for mut run in runs.drain(..) {
+            run.place_at(Position { index: queue.last + 1, term: TERM });
+            queue.last = run.last().index;
+            queue.bytes += run.body_bytes();
+            queue.runs.push(run);
         }
-        if atomicity == Atomicity::PerBatch && payloads.len() > 1 {
-            batches.push(AtomicBatch {
-                first,
-                count: payloads.len(),
-                bytes: *bytes - bytes_before,
-            });
-        }
-        Some(first..=*last)
+        Some(first..=queue.last)
     }
 
     /// Requests a flush, and returns its notification. Also returns whether the request needs a turn
@@ -174,7 +142,7 @@ impl GroupCommit {
     /// Takes the queued entries if a flush was requested, and may start beside `running` writes.
     ///
     /// Requires: the caller holds the engine's lock, so that the engine gets all entries in order.
-    pub(super) fn take_requested(&self, running: usize) -> Option<Taken> {
+    pub(super) fn take_requested(&self, running: usize) -> Option<Vec<Run>> {
         let mut queue = self.is_requested.load(Ordering::Relaxed).then(|| self.queue.lock())?;
         self.may_start(&queue, running).then(|| self.take(&mut queue))
     }
@@ -231,14 +199,11 @@ impl GroupCommit {
         queue
     }
 
-    fn take(&self, queue: &mut Queue) -> Taken {
+    fn take(&self, queue: &mut Queue) -> Vec<Run> {
         self.clear_request(queue);
         queue.bytes = 0;
-        let room = Vec::with_capacity(queue.entries.len());
-        Taken {
-            entries: mem::replace(&mut queue.entries, room),
-            batches: mem::take(&mut queue.batches),
-        }
+        let room = Vec::with_capacity(queue.runs.len());
+        mem::replace(&mut queue.runs, room)
     }
 
     fn clear_request(&self, queue: &mut Queue) {
@@ -251,7 +216,7 @@ impl Pause<'_> {
     /// Takes the queued entries.
     ///
     /// Requires: the caller holds the engine's lock, so that the engine gets all entries in order.
-    pub(super) fn take(&self) -> Taken {
+    pub(super) fn take(&self) -> Vec<Run> {
         self.0.take(&mut self.0.queue.lock())
     }
 
@@ -261,7 +226,7 @@ impl Pause<'_> {
     /// Requires: no entry is queued.
     pub(super) fn continue_after(&self, last: u64, meanwhile: impl FnOnce()) {
         let mut queue = self.0.queue.lock();
-        assert!(queue.entries.is_empty());
+        assert!(queue.runs.is_empty());
         queue.last = last;
         // A flush that has not ended yet does not cover the entries that reuse its indices.
         for (covered, _) in &mut queue.running {
@@ -290,7 +255,7 @@ impl Leader<'_> {
     /// Takes the queued entries.
     ///
     /// Requires: the caller holds the engine's lock, so that the engine gets all entries in order.
-    pub(super) fn take(&self) -> Taken {
+    pub(super) fn take(&self) -> Vec<Run> {
         let mut queue = self.commit.queue.lock();
         assert!(queue.is_starting && queue.is_next(&self.flush));
         (queue.next, queue.is_starting) = (None, false);

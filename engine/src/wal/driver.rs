@@ -15,13 +15,14 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Error;
-use super::commit::{GroupCommit, Pause, Taken};
+use super::commit::{GroupCommit, Pause};
 use super::durable::{Durable, Role, Waiters};
 use super::process::Process;
 use super::wakers::Wakers;
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
-use crate::{Append, Engine, Event, Options};
+use crate::segment::run::Run;
+use crate::{Engine, Event, Options};
 
 /// While a log write is in flight, the background thread sleeps at most this long. The deadline
 /// that follows the write is no nearer, so a series of writes need not wake that thread.
@@ -83,9 +84,9 @@ impl<D: Disk> State<D> {
     }
 
     /// Passes entries to the engine, and returns the number of their write.
-    pub(super) fn append(&mut self, Taken { entries, batches }: Taken) -> u64 {
+    pub(super) fn append(&mut self, runs: Vec<Run>) -> u64 {
         let write = self.next_write();
-        self.engine.append_with_batches(Append { write, entries, ..Append::default() }, &batches);
+        self.engine.append_runs(write, runs);
         write
     }
 
@@ -300,9 +301,9 @@ impl<D: Disk> Driver<D> {
         // the engine, and escape the size limit of the commit queue.
         if state.failure.is_none()
             && state.engine.queued_bytes() == 0
-            && let Some(taken) = self.commit.take_requested(state.engine.in_flight())
+            && let Some(runs) = self.commit.take_requested(state.engine.in_flight())
         {
-            state.append(taken);
+            state.append(runs);
             self.handle_events(state);
         }
         self.publish_refusal(state);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::commit::{Atomicity, WhenBusy};
+use super::commit::{Runs, WhenBusy};
 use super::driver::{Clock, Driver, Guard};
 use super::reader::Reader;
 use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
@@ -18,6 +18,7 @@ use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
 use crate::opening::open_read_only;
 use crate::segment::frame::record_bytes;
+use crate::segment::run::Run;
 use crate::{Engine, OnDamage, Report};
 
 mod checkpoints;
@@ -26,6 +27,8 @@ pub(super) mod truncation;
 
 /// An append syncs first if more than this is queued, which bounds the memory of unsynced entries.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
+/// A batch that is not atomic is split into runs of at most this fraction of a frame.
+const RUNS_PER_FRAME: usize = 8;
 
 pub(crate) struct SharedLog<D: Disk> {
     driver: Driver<D>,
@@ -96,21 +99,21 @@ impl<D: Disk> SharedLog<D> {
         &self,
         payloads: &[impl AsRef<[u8]>],
     ) -> Result<RangeInclusive<u64>, Error> {
-        self.push(payloads, Atomicity::PerEntry, WhenBusy::Wait)
+        self.push(self.split_into_runs(payloads)?, WhenBusy::Wait)
     }
 
     pub(crate) fn append_atomic(
         &self,
         payloads: &[impl AsRef<[u8]>],
     ) -> Result<RangeInclusive<u64>, Error> {
-        self.push(payloads, Atomicity::PerBatch, WhenBusy::Wait)
+        self.push(self.atomic_run(payloads)?, WhenBusy::Wait)
     }
 
     pub(crate) fn try_append(
         &self,
         payloads: &[impl AsRef<[u8]>],
     ) -> Result<RangeInclusive<u64>, Error> {
-        self.push(payloads, Atomicity::PerBatch, WhenBusy::Fail)
+        self.push(self.atomic_run(payloads)?, WhenBusy::Fail)
     }
 
     pub(crate) fn start_sync(&self) -> Durable {
@@ -184,13 +187,7 @@ impl<D: Disk> SharedLog<D> {
         self.driver.check_process()
     }
 
-    fn push(
-        &self,
-        payloads: &[impl AsRef<[u8]>],
-        atomicity: Atomicity,
-        when_busy: WhenBusy,
-    ) -> Result<RangeInclusive<u64>, Error> {
-        self.check_sizes(payloads, atomicity)?;
+    fn push(&self, mut runs: Runs, when_busy: WhenBusy) -> Result<RangeInclusive<u64>, Error> {
         // The queue must fit into the file that is reserved for a full disk.
         let bytes_max = QUEUED_BYTES_MAX.min(self.limits.entry_bytes_max());
         loop {
@@ -198,7 +195,7 @@ impl<D: Disk> SharedLog<D> {
                 WhenBusy::Wait => self.driver.check_appendable()?,
                 WhenBusy::Fail => self.driver.check_appendable_now()?,
             }
-            match (self.driver.commit.push(payloads, atomicity, bytes_max, when_busy), when_busy) {
+            match (self.driver.commit.push(&mut runs, bytes_max, when_busy), when_busy) {
                 (Some(indices), _) => return Ok(indices),
                 (None, WhenBusy::Wait) => self.sync()?,
                 (None, WhenBusy::Fail) => {
@@ -209,21 +206,39 @@ impl<D: Disk> SharedLog<D> {
         }
     }
 
-    fn check_sizes(
-        &self,
-        payloads: &[impl AsRef<[u8]>],
-        atomicity: Atomicity,
-    ) -> Result<(), Error> {
-        let mut sizes = payloads.iter().map(|it| it.as_ref().len());
-        if atomicity == Atomicity::PerBatch {
-            let bytes = sizes.clone().map(record_bytes).fold(0, usize::saturating_add);
-            let (entries, bytes_max) = (payloads.len(), self.limits.body_bytes_max());
-            if !self.limits.fits_frame(entries, bytes) {
-                return Err(Error::BatchTooLarge { entries, bytes, bytes_max });
-            }
+    /// Encodes a batch that a crash may split. Its runs are small, so that they fill their frames.
+    fn split_into_runs(&self, mut payloads: &[impl AsRef<[u8]>]) -> Result<Runs, Error> {
+        self.check_entry_sizes(payloads)?;
+        let (mut runs, bytes_max) = (Runs::new(), self.limits.batch_limit() / RUNS_PER_FRAME);
+        while !payloads.is_empty() {
+            let mut bytes = 0;
+            let exceeding = payloads.iter().position(|payload| {
+                bytes += record_bytes(payload.as_ref().len());
+                bytes > bytes_max
+            });
+            let (run, rest) = payloads.split_at(exceeding.map_or(payloads.len(), |at| at.max(1)));
+            runs.push(Run::new(run));
+            payloads = rest;
         }
+        Ok(runs)
+    }
+
+    /// Encodes an atomic batch as one run, or as none if it is empty.
+    fn atomic_run(&self, payloads: &[impl AsRef<[u8]>]) -> Result<Runs, Error> {
+        let sizes = payloads.iter().map(|it| record_bytes(it.as_ref().len()));
+        let (entries, bytes) = (payloads.len(), sizes.fold(0, usize::saturating_add));
+        if !self.limits.fits_frame(entries, bytes) {
+            let bytes_max = self.limits.body_bytes_max();
+            return Err(Error::BatchTooLarge { entries, bytes, bytes_max });
+        }
+        self.check_entry_sizes(payloads)?;
+        Ok((entries > 0).then(|| Run::new(payloads)).into_iter().collect())
+    }
+
+    fn check_entry_sizes(&self, payloads: &[impl AsRef<[u8]>]) -> Result<(), Error> {
         let bytes_max = self.limits.entry_bytes_max();
-        let too_large = sizes.find(|bytes| *bytes > bytes_max);
+        let too_large =
+            payloads.iter().map(|it| it.as_ref().len()).find(|bytes| *bytes > bytes_max);
         too_large.map_or(Ok(()), |bytes| Err(Error::TooLarge { bytes, bytes_max }))
     }
 

@@ -151,8 +151,7 @@ impl Model {
         });
         let entries = entries.collect();
         self.hard_state = hard_state.unwrap_or(self.hard_state);
-        self.log
-            .append(Append { write: self.writes, hard_state, entries, ..Append::default() }, &[]);
+        self.log.append(Append { write: self.writes, hard_state, entries, ..Append::default() });
     }
 
     /// Builds all log writes that can start now. If a write opens a new segment, marks its log file

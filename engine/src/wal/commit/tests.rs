@@ -28,11 +28,8 @@ impl Fixture {
     }
 
     fn push(&self, bytes: usize) -> u64 {
-        *self
-            .commit
-            .push(&[vec![0; bytes]], Atomicity::PerEntry, usize::MAX, WhenBusy::Wait)
-            .unwrap()
-            .end()
+        let runs = &mut [Run::new(&[vec![0; bytes]])].into();
+        *self.commit.push(runs, usize::MAX, WhenBusy::Wait).unwrap().end()
     }
 
     /// Appends an entry and leads its flush, which is running during the call of `meanwhile`.
@@ -58,7 +55,7 @@ impl Fixture {
 }
 
 fn take(leader: &Leader<'_>) -> Result<(), Error> {
-    Err(Error::Beyond { index: 0, last: leader.take().entries.last().map_or(0, |it| it.index) })
+    Err(Error::Beyond { index: 0, last: leader.take().last().map_or(0, |it| it.last().index) })
 }
 
 fn flushed_upto(waiter: Waiter) -> u64 {
@@ -156,7 +153,7 @@ fn request_needs_a_turn_only_if_a_flush_can_start() {
     assert!(commit.take_requested(1).is_none());
     assert_eq!([LARGE, SMALL, SMALL].map(needs_turn), [true, false, false]);
     assert!(commit.take_requested(2).is_none());
-    assert_eq!(commit.take_requested(1).unwrap().entries.len(), 5);
+    assert_eq!(commit.take_requested(1).unwrap().len(), 5);
     assert!(needs_turn(SMALL));
     commit.cancel_request();
     assert!(commit.take_requested(0).is_none() && needs_turn(SMALL));

@@ -7,19 +7,17 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
-use bytes::Bytes;
 use kit::wait::{self, Deadline};
 
 use super::reads::READ_BYTES_MAX;
 use super::*;
+use crate::Position;
 use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
 use crate::disk::{Class, Completion, FileId, Health, Op, Tag, Wake, relay};
 use crate::fuzzing::IDENTITY;
-use crate::log::queue::AtomicBatch;
-use crate::wal::commit::{TERM, Taken};
+use crate::wal::commit::TERM;
 use crate::wal::cursor::Cursor;
-use crate::{Entry, Position};
 
 /// Two payloads of this size do not fit into one frame.
 const LARGE: usize = 200 << 10;
@@ -160,6 +158,13 @@ impl Fixture {
         }
         call.join().unwrap()
     }
+}
+
+/// Returns `count` entries of `bytes` each, from the index `first` on.
+fn run(first: u64, count: usize, bytes: usize) -> Run {
+    let mut run = Run::new(&vec![vec![7_u8; bytes]; count]);
+    run.place_at(Position { index: first, term: TERM });
+    run
 }
 
 #[track_caller]
@@ -476,8 +481,7 @@ fn thread_does_not_sleep_on_a_completion_that_follows_its_turn() {
     let (fixture, _) = Fixture::with_background();
     fixture.settle();
     let (driver, mut state) = (&fixture.log.driver, fixture.log.driver.lock());
-    let entries = vec![Entry { index: 4, term: TERM, kind: 0, payload: Bytes::new() }];
-    state.append(Taken { entries, batches: Vec::new() });
+    state.append(vec![run(4, 1, 0)]);
     let outcome = driver.run_until(&mut state, Claim::Nothing, |_| {
         fixture.advance();
         (driver.durable() == 4).then_some(())
@@ -580,13 +584,11 @@ fn truncation_and_reset_drop_the_entries_that_a_full_log_cannot_sync() {
 fn truncation_shortens_a_queued_atomic_batch() {
     let fixture = Fixture::new(&small());
     let (driver, mut state) = (&fixture.log.driver, fixture.log.driver.lock());
-    let entry = |index, bytes| Entry { index, term: TERM, kind: 0, payload: vec![7; bytes].into() };
-    let batches = vec![AtomicBatch { first: 1, count: 9, bytes: 9 * record_bytes(1) }];
-    state.append(Taken { entries: (1..=9).map(|index| entry(index, 1)).collect(), batches });
+    state.append(vec![run(1, 9, 1), run(10, 2, LARGE / 2)]);
     let write = state.next_write();
     state.engine.truncate(write, Position { index: 1, term: TERM });
-    let entries = (2..=9).map(|index| entry(index, LARGE)).collect();
-    let write = state.append(Taken { entries, batches: Vec::new() });
+    assert_eq!(state.engine.queued_bytes(), record_bytes(1));
+    let write = state.append((2..=9).map(|index| run(index, 1, LARGE)).collect());
     driver.await_write(&mut state, write).unwrap();
     assert_eq!((driver.durable(), state.engine.status().frames), (9, 8));
 }
@@ -628,9 +630,8 @@ fn trim_frees_a_file_after_a_torn_write_without_a_free_one() {
     let fixture = on_small_disk(2);
     fixture.append(7, LARGE);
     fixture.log.sync().unwrap();
-    let entries = vec![Entry { index: 8, term: TERM, kind: 0, payload: vec![7; LARGE].into() }];
     let mut state = fixture.log.driver.lock();
-    state.append(Taken { entries, batches: Vec::new() });
+    state.append(vec![run(8, 1, LARGE)]);
     fixture.log.driver.turn(&mut state);
     drop(state);
     let image = fixture.device.snapshot();
