@@ -2,9 +2,9 @@
 //! and knows nothing of the engine.
 //!
 //! A thread that needs a flush joins a running one that covers its entries, or else the next one.
-//! The next flush starts when no other is running, or earlier if enough bytes are queued, as the
-//! engine's frames do. The thread that starts it writes all queued entries. The other threads wait
-//! for the result, and need no lock to wake up.
+//! The next flush starts when no other is running, or earlier if
+//! [enough](GroupCommit::further_bytes) bytes are queued. The thread that starts it writes all
+//! queued entries. The other threads wait for the result, and need no lock to wake up.
 //!
 //! A caller that must not block only [requests](GroupCommit::request) a flush. The next turn of the
 //! engine then takes the entries, by the same rule.
@@ -38,9 +38,9 @@ pub(super) struct GroupCommit {
     waiters: Arc<Waiters>,
     /// Whether a flush of the queued entries was requested. Changed only under the queue's lock.
     is_requested: AtomicBool,
-    /// A flush starts beside others if this many bytes are queued, and fewer than `running_max`
-    /// run.
-    further_bytes: usize,
+    /// The bounds on [`GroupCommit::further_bytes`].
+    further_bytes_min: usize,
+    further_bytes_max: usize,
     running_max: usize,
 }
 
@@ -49,6 +49,8 @@ struct Queue {
     runs: Vec<Run>,
     /// The size that `runs` will have in the log.
     bytes: usize,
+    /// The sizes of the last two flushes.
+    recent_bytes: [usize; 2],
     last: u64,
     /// The flushes in progress, oldest first, each with the index of its last entry.
     running: Vec<(u64, Arc<Flush>)>,
@@ -87,7 +89,8 @@ impl GroupCommit {
             resumed: Condvar::new(),
             waiters,
             is_requested: AtomicBool::new(false),
-            further_bytes: options.further_frame_bytes,
+            further_bytes_min: options.further_frame_bytes,
+            further_bytes_max: options.further_frame_bytes.max(options.frame_bytes_max),
             running_max: options.inflight_frames_max,
         }
     }
@@ -134,7 +137,7 @@ impl GroupCommit {
         // The queue's lock keeps a truncation from changing the last index before it is registered.
         let durable = self.waiters.register(queue.last, Role::Writer);
         let is_first = !self.is_requested.swap(true, Ordering::Relaxed);
-        let has_grown = !queue.is_request_large && queue.bytes >= self.further_bytes;
+        let has_grown = !queue.is_request_large && queue.bytes >= self.further_bytes(&queue, 1);
         queue.is_request_large |= has_grown;
         (durable, is_first || has_grown)
     }
@@ -190,7 +193,19 @@ impl GroupCommit {
     }
 
     fn may_start(&self, queue: &Queue, running: usize) -> bool {
-        running == 0 || (queue.bytes >= self.further_bytes && running < self.running_max)
+        running == 0
+            || (running < self.running_max && queue.bytes >= self.further_bytes(queue, running))
+    }
+
+    /// Returns the queued bytes at which a flush starts beside `running` others.
+    ///
+    /// Two flushes keep the device busy, and each further one costs a device flush. The second one
+    /// therefore waits for the mean size of the last two, which divides a steady set of writers into
+    /// halves. Any other waits for a whole frame.
+    fn further_bytes(&self, queue: &Queue, running: usize) -> usize {
+        let mean = usize::midpoint(queue.recent_bytes[0], queue.recent_bytes[1]);
+        let wanted = if running == 1 { mean } else { usize::MAX };
+        wanted.clamp(self.further_bytes_min, self.further_bytes_max)
     }
 
     fn lock_unpaused(&self) -> MutexGuard<'_, Queue> {
@@ -201,7 +216,9 @@ impl GroupCommit {
 
     fn take(&self, queue: &mut Queue) -> Vec<Run> {
         self.clear_request(queue);
-        queue.bytes = 0;
+        if !queue.runs.is_empty() {
+            queue.recent_bytes = [mem::take(&mut queue.bytes), queue.recent_bytes[0]];
+        }
         let room = Vec::with_capacity(queue.runs.len());
         mem::replace(&mut queue.runs, room)
     }

@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use kit::wait::{self, Deadline};
 
 use super::*;
+use crate::segment::frame::record_bytes;
 use crate::wal::wakers::Wakers;
 
 const SMALL: usize = 1;
@@ -23,7 +24,11 @@ impl Fixture {
     fn new() -> Fixture {
         let options =
             Options { further_frame_bytes: LARGE, inflight_frames_max: 2, ..Options::default() };
-        let commit = GroupCommit::after(0, &options, Waiters::new(0, Wakers::new(None)));
+        Fixture::with(&options)
+    }
+
+    fn with(options: &Options) -> Fixture {
+        let commit = GroupCommit::after(0, options, Waiters::new(0, Wakers::new(None)));
         Fixture { commit: Arc::new(commit), _deadline: Deadline::start() }
     }
 
@@ -138,6 +143,23 @@ fn thread_does_not_join_a_flush_from_before_a_truncation() {
         fixture.waiter(fixture.push(SMALL))
     });
     assert_eq!(flushed_upto(waiter), 1);
+}
+
+#[test]
+fn second_flush_waits_for_the_recent_size_and_a_third_for_a_whole_frame() {
+    let frame_bytes_max = 64 * LARGE;
+    let options = Options { further_frame_bytes: LARGE, frame_bytes_max, ..Options::default() };
+    let fixture = Fixture::with(&options);
+    // Returns the number of entries that a flush needs to start beside `running` others.
+    let needed = |running| {
+        let taken = std::iter::repeat_with(|| {
+            fixture.push(LARGE - record_bytes(0) - 8);
+            drop(fixture.commit.request());
+            fixture.commit.take_requested(running)
+        });
+        taken.flatten().next().unwrap().len()
+    };
+    assert_eq!([1, 2, 1, 1, 0].map(needed), [2, 65, 34, 50, 1]);
 }
 
 #[test]
