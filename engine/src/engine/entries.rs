@@ -23,8 +23,8 @@ pub(crate) struct Placement {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Requests the entries `first..=last` from memory or disk. [`crate::Event::Entries`] delivers the
-    /// result with `id`.
+    /// Requests the entries `first..=last` from memory or disk. [`crate::Event::Entries`] delivers
+    /// the result with `id`.
     ///
     /// The result ends once the payloads reach `bytes_max`, which the last entry may exceed. It
     /// also ends before an unreadable entry, and is an error if that is the first entry.
