@@ -27,6 +27,7 @@ mod file_system;
 pub(crate) mod forks;
 pub(crate) mod health;
 pub mod huge_pages;
+mod layout;
 pub(crate) mod limited;
 pub(crate) mod lock;
 mod mapped;
@@ -52,6 +53,7 @@ pub mod xts;
 
 pub use data_dir::PageCache;
 pub use health::{Health, Shortage};
+pub use layout::Layout;
 
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
@@ -148,6 +150,17 @@ pub enum Op {
         /// The new file size in bytes.
         bytes: u64,
     },
+    /// Reserves space for a part of a file, and changes none of its data. Extends a shorter file,
+    /// which then has a hole before that part. Durable after an [`Op::Sync`]. Fails with
+    /// [`io::ErrorKind::Unsupported`] if the file system cannot reserve space.
+    Reserve {
+        /// The file that gets the space.
+        file: FileId,
+        /// The byte offset, a multiple of 4,096.
+        offset: u64,
+        /// The size of the part, a positive multiple of 4,096.
+        bytes: u64,
+    },
     /// Writes the whole buffer. After a short write, the backend writes the remainder, which
     /// reports the cause, such as a full disk.
     Write {
@@ -210,6 +223,7 @@ impl Op {
             Op::Open { .. }
             | Op::Close { .. }
             | Op::Allocate { .. }
+            | Op::Reserve { .. }
             | Op::Sync { .. }
             | Op::SyncDir { .. }
             | Op::Rename { .. }
@@ -315,6 +329,12 @@ pub trait Disk {
         false
     }
 
+    /// Returns which parts of `file` have blocks, or `None` if that is unknown. Blocks, so it is
+    /// used only during startup.
+    fn layout(&self, _file: FileId) -> Option<Layout> {
+        None
+    }
+
     /// Returns the free space in bytes on a copy-on-write file system, where even overwrites
     /// consume space. Returns `None` on other file systems.
     fn free_bytes(&self) -> Option<u64> {
@@ -358,6 +378,10 @@ macro_rules! forward_queries {
 
         fn is_preallocated(&self, file: $crate::disk::FileId) -> bool {
             self.$field.is_preallocated(file)
+        }
+
+        fn layout(&self, file: $crate::disk::FileId) -> Option<$crate::disk::Layout> {
+            self.$field.layout(file)
         }
 
         fn free_bytes(&self) -> Option<u64> {

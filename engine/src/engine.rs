@@ -36,6 +36,7 @@ use crate::log::{Acknowledged, Log};
 use crate::mutant::{self, Mutant};
 use crate::reads::{self, Reads};
 use crate::scrub::{self, Scrub};
+use crate::segment::first_slot::FirstSlot;
 use crate::segment::slots::{Purpose, SlotTable};
 use crate::segment::writer::BuiltFrame;
 use crate::space_level::SpaceGauge;
@@ -48,6 +49,7 @@ use crate::values::writer::ValueLog;
 mod appends;
 mod checkpoints;
 mod entries;
+mod growth;
 mod marks;
 mod meta;
 mod space;
@@ -65,6 +67,7 @@ pub struct Engine<D: Disk> {
     meta_updates: MetaUpdates,
     log: Log,
     slots: SlotTable,
+    first_slot: FirstSlot,
     retained: Retained,
     values: ValueLog,
     /// The number of times that the caller has captured its state for a checkpoint since the engine
@@ -115,6 +118,7 @@ pub struct Engine<D: Disk> {
 pub(crate) struct Parts {
     pub(crate) meta: Meta,
     pub(crate) slots: SlotTable,
+    pub(crate) first_slot: FirstSlot,
     pub(crate) log: Log,
     pub(crate) values: ValueLog,
     pub(crate) cleaning: Cleaning,
@@ -142,8 +146,18 @@ impl<D: Disk> std::fmt::Debug for Engine<D> {
 
 impl<D: Disk> Engine<D> {
     pub(crate) fn new(disk: Layered<D>, dir: String, parts: Parts) -> Engine<D> {
-        let Parts { meta, mut slots, log, values, cleaning, retained, spare, copies, is_read_only } =
-            parts;
+        let Parts {
+            meta,
+            mut slots,
+            log,
+            values,
+            cleaning,
+            retained,
+            spare,
+            copies,
+            is_read_only,
+            ..
+        } = parts;
         let needs = space::needs(&log, &values, &retained);
         needs.writers.union(&needs.checkpoints).for_each(|slot| slots.take(*slot, 0));
         slots.free_unneeded(&needs, 0);
@@ -165,6 +179,7 @@ impl<D: Disk> Engine<D> {
             meta_updates: MetaUpdates::default(),
             log,
             slots,
+            first_slot: parts.first_slot,
             retained,
             values,
             capture_seq: 0,
@@ -303,6 +318,7 @@ impl<D: Disk> Engine<D> {
         earliest(&[
             self.slots.next_due_us().filter(|_| self.allows_new_slots()),
             self.spare.next_due_us().filter(|_| !self.is_freeing_space()),
+            self.first_slot.next_due_us(),
             self.next_return_us(),
             self.scrub.next_due_us(),
             self.retained.next_due_us(),
@@ -351,7 +367,7 @@ impl<D: Disk> Engine<D> {
         let lacks_slot = self.log.waits_for_slot()
             && self.slots.is_starved()
             && self.slots.ready_for(self.log.purpose()).is_none();
-        lacks_slot || self.health().is_missing_files
+        lacks_slot || self.lacks_blocks() || self.health().is_missing_files
     }
 
     /// Ends the current log segment early, for tests; see [`Log::end_segment`].
@@ -492,6 +508,7 @@ impl<D: Disk> Engine<D> {
                 self.slots.complete(now_us, result, self.log.is_disk_slow(), &mut self.disk)
             }
             Owner::ZeroFill => self.slots.complete_zero_fill(result),
+            Owner::FirstSlot => self.first_slot.complete(now_us, result, &mut self.disk),
             Owner::Returning => self.complete_return(now_us, result),
             Owner::Meta => self.complete_meta_update(now_us, result),
             Owner::Removal => self.retained.complete(now_us, result),
@@ -584,6 +601,7 @@ impl<D: Disk> Engine<D> {
         }
         let has_sent =
             self.send_frames(now_us, events) | (runs_jobs && self.send_values(now_us, events));
+        self.grow_first_slot(now_us);
         self.advance_reads(events);
         if runs_jobs {
             self.advance_jobs(now_us);
@@ -628,6 +646,7 @@ impl<D: Disk> Engine<D> {
     fn send_frames(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
         let mut has_sent = false;
         loop {
+            self.log.hold_queue(self.awaits_first_slot());
             let mut acknowledged = Acknowledged::default();
             let ready_slot = self.slots.ready_for(self.log.purpose());
             let built =
@@ -661,6 +680,9 @@ impl<D: Disk> Engine<D> {
         if let Some(salt) = opens {
             self.slots.take(slot, salt);
         }
+        assert!(
+            slot > 0 || offset + frame.as_slice().len() as u64 <= self.first_slot.writable_end()
+        );
         self.slots.record_write(frame.as_slice().len());
         let (file, buf) = (self.slots.file(slot), WriteBuf::Frame(frame));
         let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };

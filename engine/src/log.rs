@@ -417,7 +417,6 @@ impl Log {
     }
 
     /// Makes the queued writes wait, or lets them continue. Marks and NOTE frames do not wait.
-    #[expect(dead_code, reason = "a growing file will use it")]
     pub(crate) fn hold_queue(&mut self, is_held: bool) {
         self.is_held = is_held;
     }

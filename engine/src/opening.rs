@@ -43,6 +43,7 @@ use crate::mutant::{self, Mutant};
 use crate::names::{CheckpointName, checkpoint_name};
 use crate::options::Options;
 use crate::report::{Recovered, Report};
+use crate::segment::first_slot::FirstSlot;
 use crate::segment::slots::SlotTable;
 use crate::tail::TailRecord;
 use crate::types::{CheckpointInfo, Identity, Meta, ValueSlots};
@@ -130,11 +131,15 @@ pub fn open_with<D: Disk>(
     let retained = opening.clean_up(checkpoints, &log)?;
     let unemptied = opening.clean_up_tombstones(&meta)?;
     opening.update_meta(&mut meta)?;
-    if files.is_empty() {
-        files.insert(0, opening.make_first_slot(&meta)?);
+    let first_slot = if files.is_empty() {
+        let (file, first_slot) = opening.make_first_slot(&options)?;
+        files.insert(0, file);
         meta.slots_min = 1;
         meta::store(&mut opening.io, &meta)?;
-    }
+        first_slot
+    } else {
+        opening.resume_first_slot(&files, &options)
+    };
     let spare = Spare::new(opening.spare()?);
     let (report, tombstones) = (opening.report, opening.tombstones);
     for file in unemptied {
@@ -144,7 +149,7 @@ pub fn open_with<D: Disk>(
     let slots = SlotTable::new(&files, tombstones, &options);
     let needs_tail = options.keeps_marks && tail.is_none();
     let parts = assemble(meta, options, log, tail, slots, retained);
-    let mut engine = Engine::new(disk, dir, Parts { spare, copies, ..parts });
+    let mut engine = Engine::new(disk, dir, Parts { first_slot, spare, copies, ..parts });
     if needs_tail {
         engine.add_tail_file_now()?;
     }
@@ -204,7 +209,19 @@ fn assemble(
     let values =
         ValueLog::new(meta.log_id, log.options(), values_number, epoch, &log.shared_frames());
     let (spare, copies) = (Spare::new(None), Copies::new());
-    Parts { meta, slots, log, values, cleaning, retained, spare, copies, is_read_only: false }
+    let first_slot = FirstSlot::default();
+    Parts {
+        meta,
+        slots,
+        first_slot,
+        log,
+        values,
+        cleaning,
+        retained,
+        spare,
+        copies,
+        is_read_only: false,
+    }
 }
 
 fn recovered(

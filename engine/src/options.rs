@@ -65,8 +65,11 @@ pub struct Options {
     /// Number of free, preallocated log files to keep ready, in addition to `slots_to_free` and
     /// `slots_to_keep`; at least 1.
     pub slots_ready: usize,
-    /// Whether the free log files are preallocated as the log grows, one for each eighth of a file
-    /// that it holds. A small log then has no reserve for a full disk.
+    /// Whether space is allocated as the log grows: first the blocks of the first log file and the
+    /// reserve for a checkpoint, and then one free log file for each eighth of a file that the log
+    /// holds. A small log then has no reserve for a full disk.
+    ///
+    /// Requires: `keeps_marks`, and no values are stored outside the log.
     pub starts_small: bool,
     /// The garbage collection threshold. It applies to the log files that are retained only for
     /// their values: the collector runs while less than this percentage of their bytes is live. At

@@ -3,7 +3,8 @@
 //! ```text
 //! term      meaning                                            modules
 //! slot      a preallocated, reused file of fixed name and size slots, pins, zero_fill,
-//!                                                              surplus, returning
+//!                                                              surplus, returning,
+//!                                                              first_slot
 //! segment   one use of a slot: a header and frames             header, reader
 //! frame     one durable write: a header and records            frame, run, writer, recent
 //! ```
@@ -12,6 +13,7 @@
 
 pub(crate) mod chunk;
 pub(crate) mod commit_mark;
+pub(crate) mod first_slot;
 pub(crate) mod frame;
 pub(crate) mod header;
 pub(crate) mod kind;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::buffer::{AlignedBuf, FramePool};
 use crate::disk::owner::Owner;
 use crate::disk::refusal::is_refusal;
-use crate::disk::{Class, Completion, Disk, Done, FileId, Op, OpenMode};
+use crate::disk::{Class, Completion, Disk, Done, FileId, Layout, Op, OpenMode};
 use crate::error::{OpenError, Unusable};
 use crate::format::BLOCK_BYTES;
 
@@ -82,6 +82,11 @@ impl<'a> Blocking<'a> {
         Ok(names)
     }
 
+    /// See [`Disk::layout`].
+    pub(crate) fn layout(&self, file: FileId) -> Option<Layout> {
+        self.disk.layout(file)
+    }
+
     /// Runs one operation. `what` and `path` describe it in the error message.
     pub(crate) fn run(&mut self, what: &str, path: &str, op: Op) -> Result<Done, OpenError> {
         self.run_raw(op).map_err(|source| self.failed(what, path, source))
@@ -139,6 +144,7 @@ impl<'a> Blocking<'a> {
                 | Owner::Tail
                 | Owner::Slot
                 | Owner::ZeroFill
+                | Owner::FirstSlot
                 | Owner::Checkpoint(..)
                 | Owner::Read(_)
                 | Owner::Removal

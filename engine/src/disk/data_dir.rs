@@ -139,6 +139,7 @@ impl DataDir {
             Op::Open { .. }
             | Op::Close { .. }
             | Op::Allocate { .. }
+            | Op::Reserve { .. }
             | Op::Write { .. }
             | Op::Read { .. }
             | Op::Sync { .. }

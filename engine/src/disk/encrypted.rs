@@ -193,6 +193,7 @@ impl Encryption {
                 Some(Storage::Undecided) | None => panic!("a written file has its final path"),
             },
             Op::Allocate { .. }
+            | Op::Reserve { .. }
             | Op::Sync { .. }
             | Op::SyncDir { .. }
             | Op::Rename { .. }

@@ -142,9 +142,14 @@ pub(super) fn lacks_inodes(file: impl AsFd) -> bool {
 
 /// Whether a file has blocks for its whole size.
 pub(super) fn has_all_blocks(stat: &Stat) -> bool {
+    allocated_bytes(stat) >= i128::from(stat.st_size)
+}
+
+/// Returns the size of a file's blocks.
+pub(super) fn allocated_bytes(stat: &Stat) -> i128 {
     /// The unit of `st_blocks`.
     const SECTOR_BYTES: i128 = 512;
-    i128::from(stat.st_blocks) * SECTOR_BYTES >= i128::from(stat.st_size)
+    i128::from(stat.st_blocks) * SECTOR_BYTES
 }
 
 /// Disables copy-on-write for files created in `dir` from now on.

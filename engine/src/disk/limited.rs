@@ -1,9 +1,9 @@
 //! A [`Disk`] wrapper that enforces a size limit on the data directory, and that suspends writes
 //! while files of the directory are missing.
 //!
-//! The limit is checked where files grow: an [`Op::Allocate`] that would exceed it fails as on a
-//! full file system, and the layers above react accordingly. No other operation grows an engine
-//! file, except for the small `META`.
+//! The limit is checked where files grow: an [`Op::Allocate`] or [`Op::Reserve`] that would exceed
+//! it fails as on a full file system, and the layers above react accordingly. No other operation
+//! grows an engine file, except for the small `META`. A sparse file counts with its full length.
 //!
 //! A suspended disk looks hung to the layers above: they acknowledge nothing, but still read. The
 //! open files may be the only copy of the data, so stopping the process would destroy it.
@@ -52,6 +52,14 @@ impl<D: Disk> Limited<D> {
         is_missing
     }
 
+    /// Returns the file that `op` may resize, and its size afterwards.
+    fn new_size(&self, op: &Op) -> Option<(FileId, u64)> {
+        if let Op::Reserve { file, offset, bytes } = *op {
+            return Some((file, self.bytes.get(&file).copied().unwrap_or(0).max(offset + bytes)));
+        }
+        if let Op::Allocate { file, bytes } = *op { Some((file, bytes)) } else { None }
+    }
+
     /// Accounts for resizing `file` to `bytes`, or returns false if that would exceed the limit.
     /// The new size counts even if the inner disk then fails the allocation.
     fn try_resize(&mut self, file: FileId, bytes: u64) -> bool {
@@ -92,6 +100,7 @@ fn copy_if_on_path(op: &Op) -> Option<Op> {
         Op::Remove { path } => Some(Op::Remove { path: path.clone() }),
         Op::Close { .. }
         | Op::Allocate { .. }
+        | Op::Reserve { .. }
         | Op::Write { .. }
         | Op::Read { .. }
         | Op::Sync { .. }
@@ -105,7 +114,7 @@ impl<D: Disk> Disk for Limited<D> {
         if self.disk.health().is_missing_files && can_suspend(class, &op) {
             return self.suspended.push((class, tag, op));
         }
-        if let Op::Allocate { file, bytes } = op
+        if let Some((file, bytes)) = self.new_size(&op)
             && !self.try_resize(file, bytes)
         {
             let what = "the data directory has reached its size limit";

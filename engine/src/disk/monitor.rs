@@ -45,6 +45,8 @@ pub struct Monitor {
     slot_bytes: u64,
     /// See [`Options::space_bytes_max`].
     space_bytes_max: u64,
+    /// See [`Options::starts_small`].
+    starts_small: bool,
     /// Whether the last conclusive check found a file missing.
     is_suspect: bool,
     /// Whether the operator has been told that files are missing.
@@ -59,6 +61,7 @@ impl Monitor {
             dir: Arc::downgrade(dir),
             slot_bytes: options.slot_bytes,
             space_bytes_max: options.space_bytes_max,
+            starts_small: options.starts_small,
             is_suspect: false,
             is_reported: false,
             is_failing: false,
@@ -117,7 +120,8 @@ impl Monitor {
         }
         // A directory with a size limit exceeds it only while a copy shares its blocks.
         let has_base = self.space_bytes_max == 0;
-        let size = ReserveSize { slot_bytes: self.slot_bytes, has_base };
+        let may_be_sparse = self.starts_small && dir.expected.slots_count() == 1;
+        let size = ReserveSize { slot_bytes: self.slot_bytes, has_base, may_be_sparse };
         dir.reserve.adjust(&dir.root, &dir.expected, size)
     }
 }

@@ -60,6 +60,7 @@ impl<F: FnMut(u64)> OfflineDisk<F> {
             Op::Sync { .. } | Op::SyncDir { .. } => Ok(Done::Nothing),
             Op::Open { mode: OpenMode::CreateNew, .. }
             | Op::Allocate { .. }
+            | Op::Reserve { .. }
             | Op::Write { .. }
             | Op::Rename { .. }
             | Op::Remove { .. }

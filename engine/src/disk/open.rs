@@ -13,7 +13,7 @@ use super::signal::Signal;
 use super::syscall::{SyscallDisk, SyscallOptions};
 use super::transfer::Descriptor;
 use super::uring::{UringDisk, UringOptions};
-use super::{Class, Completion, Disk, FileId, Health, Op, Tag, Wake, file_system};
+use super::{Class, Completion, Disk, FileId, Health, Layout, Op, Tag, Wake, file_system};
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 use crate::options::Options;
 
@@ -254,6 +254,10 @@ impl Disk for AnyDisk {
 
     fn is_preallocated(&self, file: FileId) -> bool {
         on_backend!(self, disk => disk.is_preallocated(file))
+    }
+
+    fn layout(&self, file: FileId) -> Option<Layout> {
+        on_backend!(self, disk => disk.layout(file))
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -9,7 +9,8 @@
 //! the disk full therefore shortens the file too, but leaves half of the base size.
 //!
 //! The file has a base size, which covers sharing that is not detected yet, and grows by the bytes
-//! that the slots share. Its content and its existence are irrelevant to recovery.
+//! that the slots share. Its content and its existence are irrelevant to recovery. While the only
+//! slot is sparse, the base is as large as the allocated part of that slot.
 //!
 //! Unless the slots' file system is known to overwrite in place, a margin of its free space is part
 //! of the reserve too. The engine polls only a data directory that is known to copy on write,
@@ -29,7 +30,7 @@ use super::FILE_METADATA_BYTES;
 use super::expected::ExpectedFiles;
 use super::file_system::{self, FileSystem, Sharing};
 use super::health::is_low_on_free_space;
-use crate::format::{BLOCK_BYTES, SLOT_DIR};
+use crate::format::{BLOCK_BYTES, SLOT_DIR, slot_path};
 
 /// The name of the file, which lives on the file system of the slots.
 pub(super) const RESERVE_NAME: &str = "RESERVE";
@@ -65,6 +66,8 @@ pub(super) struct ReserveSize {
     /// Whether to take precautions without evidence that overwrites need space: the base while no
     /// block is shared, and the margin on a file system of unknown behavior.
     pub(super) has_base: bool,
+    /// Whether the first slot is the only one, and is allocated as the log grows.
+    pub(super) may_be_sparse: bool,
 }
 
 impl OverwriteReserve {
@@ -121,7 +124,9 @@ impl OverwriteReserve {
         files: &ExpectedFiles,
         size: ReserveSize,
     ) -> io::Result<()> {
-        let ReserveSize { slot_bytes, has_base } = size;
+        let ReserveSize { slot_bytes, has_base, may_be_sparse } = size;
+        let sparse_bytes = if may_be_sparse { sparse_slot_bytes(root) } else { None };
+        let slot_bytes = sparse_bytes.map_or(slot_bytes, |bytes| bytes / BASE_SLOTS);
         let base = BASE_SLOTS * slot_bytes;
         let is_first = self.base_bytes.swap(base, Ordering::Relaxed) == u64::MAX;
         let slots = fs::openat(root, SLOT_DIR, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
@@ -152,6 +157,13 @@ impl OverwriteReserve {
         self.is_low.store(held < shared.min(base), Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// Returns about how many bytes of the first slot have blocks, unless all of them do.
+fn sparse_slot_bytes(root: &OwnedFd) -> Option<u64> {
+    let stat = fs::statat(root, slot_path(0), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+    let bytes = u64::try_from(file_system::allocated_bytes(&stat)).ok()?;
+    (!file_system::has_all_blocks(&stat)).then(|| bytes.max(1).next_multiple_of(32 << 10))
 }
 
 fn path(root: &OwnedFd) -> io::Result<String> {

@@ -35,6 +35,8 @@ pub(crate) enum Owner {
     Warming,
     /// A step of zero-filling a free log file.
     ZeroFill,
+    /// A step of allocating the first log file of a log that starts small.
+    FirstSlot,
     /// A step of returning a free log file to the file system.
     Returning,
     /// A step of replacing `META` without blocking.
@@ -63,6 +65,7 @@ impl Owner {
             Owner::Checkpoint(CheckpointOrigin::Part, step) => (12, step),
             Owner::Warming => (13, 0),
             Owner::Tail => (14, 0),
+            Owner::FirstSlot => (19, 0),
             Owner::ZeroFill => (20, 0),
             Owner::Returning => (21, 0),
             Owner::Meta => (22, 0),
@@ -89,6 +92,7 @@ impl Owner {
             12 => Owner::Checkpoint(CheckpointOrigin::Part, number),
             13 => Owner::Warming,
             14 => Owner::Tail,
+            19 => Owner::FirstSlot,
             20 => Owner::ZeroFill,
             21 => Owner::Returning,
             22 => Owner::Meta,
@@ -119,6 +123,7 @@ mod tests {
             Owner::Cleaner(u32::MAX),
             Owner::Spare,
             Owner::ZeroFill,
+            Owner::FirstSlot,
             Owner::Warming,
             Owner::Returning,
             Owner::Meta,

@@ -156,8 +156,10 @@ impl<D: Disk> Refusing<D> {
 /// Returns the row of the module's table for `op`, unless it is a frame or a plain refusal.
 fn exception_of(tag: Tag, op: &Op) -> Option<Exception> {
     match (op, Owner::of(tag)) {
-        // Frames may be written to a free log file while its zeros are synced.
-        (Op::SyncDir { .. }, _) | (Op::Sync { .. }, Owner::ZeroFill) => Some(Exception::Fatal),
+        // Frames may be written to a log file while its zeros or its reserved blocks are synced.
+        (Op::SyncDir { .. }, _) | (Op::Sync { .. }, Owner::ZeroFill | Owner::FirstSlot) => {
+            Some(Exception::Fatal)
+        }
         (Op::Close { .. }, _) => Some(Exception::Ignored),
         (Op::Remove { .. }, Owner::Cleanup) => None,
         (Op::Remove { path }, _) if is_temporary(path) => {

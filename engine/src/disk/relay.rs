@@ -194,6 +194,11 @@ impl Disk for RelayedDisk {
         file.is_some_and(|file| data_dir::is_preallocated(file.fd(), file.durable_by()))
     }
 
+    fn layout(&self, file: FileId) -> Option<super::Layout> {
+        let file = self.0.queues.lock().files.get(&file).cloned();
+        super::Layout::of(file?.fd())
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.0.dir.free_bytes()
     }

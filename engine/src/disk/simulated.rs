@@ -29,6 +29,8 @@
 //! - The device has a limited capacity, and can stall. Any operation that changes the disk can be
 //!   refused for lack of space, on request ([`SimDisk::refuse_after`]) or while the disk is nearly
 //!   full ([`SimFaults::refusal_ppm`]).
+//! - The holes of a sparse file take no space, so a write to one can find the disk full. A crash
+//!   undoes every [`Op::Reserve`] that no sync has covered.
 //!
 //! The test driver controls time: [`SimDisk::advance`] moves the clock, and [`SimDisk::next_due`]
 //! returns the next completion time. During startup, when no driver runs, [`Disk::wait`] advances
@@ -45,11 +47,12 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 
-use super::{Class, Completion, Disk, FileId, Op, Tag, Wake};
+use super::{Class, Completion, Disk, FileId, Layout, Op, Tag, Wake};
 
 mod core;
 mod faults;
 mod file;
+mod holes;
 mod image;
 mod random;
 mod refusals;
@@ -275,7 +278,7 @@ impl SimDisk {
         self.core.lock().faults.capacity_bytes = bytes;
     }
 
-    /// Returns the total size of all files, in bytes.
+    /// Returns the total size of all files, less their holes, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.core.lock().volume.used_bytes()
     }
@@ -486,6 +489,13 @@ impl Disk for SimHandle {
 
     fn is_preallocated(&self, _file: FileId) -> bool {
         self.preallocates
+    }
+
+    fn layout(&self, file: FileId) -> Option<Layout> {
+        let core = self.alive()?;
+        let file = core.volume.file(core.inode(file).ok()?);
+        let has_all_blocks = file.allocated_bytes() == file.current.bytes();
+        Some(Layout { has_all_blocks, written_end: file.current.written_end() })
     }
 
     fn unused_bytes(&self) -> Option<u64> {

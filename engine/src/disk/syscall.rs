@@ -22,7 +22,7 @@ use super::schedule::{Limit, Limits, Permit, Schedule};
 use super::signal::Signal;
 use super::transfer::{self, Descriptor};
 use super::wake_flag::WakeFlag;
-use super::{Class, Completion, Disk, Done, FileId, Health, Op, OpenMode, Tag, Wake, path};
+use super::{Class, Completion, Disk, Done, FileId, Health, Layout, Op, OpenMode, Tag, Wake, path};
 
 /// Thread counts and I/O mode of the system call backend.
 #[derive(Clone, Copy, Debug)]
@@ -187,6 +187,10 @@ impl Disk for SyscallDisk {
         self.shared
             .file(file)
             .is_ok_and(|file| data_dir::is_preallocated(&file.fd, file.durable_by))
+    }
+
+    fn layout(&self, file: FileId) -> Option<Layout> {
+        Layout::of(&self.shared.file(file).ok()?.fd)
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -357,6 +361,10 @@ impl Shared {
             Op::Open { path, mode } => self.open_file(&path, mode),
             Op::Close { file } => self.close_file(file),
             Op::Allocate { file, bytes } => allocate(&self.dir, &*self.file(file)?, bytes),
+            Op::Reserve { file, offset, bytes } => {
+                let file = self.file(file)?;
+                nothing(retry(|| fs::fallocate(&file.fd, FallocateFlags::empty(), offset, bytes)))
+            }
             Op::Write { file, offset, buf, sync } => {
                 transfer::write(&self.dir, &*self.file(file)?, offset, buf.as_slice(), sync)
             }

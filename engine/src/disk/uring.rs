@@ -42,7 +42,7 @@ use super::schedule::{Limit, Limits, Schedule};
 use super::signal::Signal;
 use super::transfer::Descriptor;
 use super::wake_flag::WakeFlag;
-use super::{Class, Completion, Disk, Done, FileId, Health, Op, Tag, Wake};
+use super::{Class, Completion, Disk, Done, FileId, Health, Layout, Op, Tag, Wake};
 
 mod files;
 mod in_flight;
@@ -578,6 +578,10 @@ impl Disk for UringDisk {
 
     fn is_preallocated(&self, file: FileId) -> bool {
         self.files.file(file).is_ok_and(|file| data_dir::is_preallocated(&file.fd, file.durable_by))
+    }
+
+    fn layout(&self, file: FileId) -> Option<Layout> {
+        Layout::of(&self.files.file(file).ok()?.fd)
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -161,7 +161,9 @@ impl<D: Disk> Engine<D> {
     fn lacks_free(&self, count: usize) -> bool {
         let is_low = self.spare.is_low_for_overwrites() || self.health().is_low_for_overwrites;
         let reserve = self.slots.reserve().min(self.slots.count().saturating_sub(1));
-        is_low || (self.slots.is_starved() && self.slots.ready_count() < reserve + count)
+        is_low
+            || self.first_slot.is_refused()
+            || (self.slots.is_starved() && self.slots.ready_count() < reserve + count)
     }
 
     /// Makes the log open a segment if it has none, as after a torn write.
@@ -289,7 +291,8 @@ impl<D: Disk> Engine<D> {
             self.spare.advance(now_us, &mut self.disk);
         }
         let is_low = self.health().is_low_for_overwrites;
-        self.slots.set_spare_starved(self.spare.is_starved() || is_low);
+        let is_starved = self.spare.is_starved() || self.first_slot.is_starved();
+        self.slots.set_spare_starved(is_starved || is_low);
         let is_disk_slow = self.log.is_disk_slow();
         self.slots.resume(is_disk_slow, &mut self.disk);
         if self.allows_new_slots() {
@@ -299,11 +302,14 @@ impl<D: Disk> Engine<D> {
 
     /// Whether a new slot would leave the space that checkpoints and overwrites need.
     pub(super) fn allows_new_slots(&self) -> bool {
-        self.spare.allows_new_slots() && !self.health().is_low_for_overwrites && self.has_grown()
+        self.spare.allows_new_slots()
+            && !self.health().is_low_for_overwrites
+            && self.first_slot.sparse_bytes().is_none()
+            && self.has_grown()
     }
 
     /// Whether the log is large enough for another free slot; see [`crate::Options::starts_small`].
-    fn has_grown(&self) -> bool {
+    pub(super) fn has_grown(&self) -> bool {
         let bytes = (self.slots.ready_count() as u64 + 1) * (self.meta.slot_bytes / 8);
         !self.log.options().starts_small
             || self.slots.has_failed()
@@ -328,6 +334,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn is_moving_space(&self) -> bool {
         self.is_reserving()
             || self.log.awaits_release()
+            || self.first_slot.is_refused() && self.first_slot.is_busy()
             || self.slots.is_returning()
             || self.has_surplus()
             || self.spare.is_too_small() && self.spare.lack() != Some(Lack::Needed)
@@ -372,7 +379,7 @@ impl<D: Disk> Engine<D> {
     fn return_surplus(&mut self, now_us: u64) {
         self.slots.observe(now_us, self.log.consumed_bytes());
         if self.has_surplus() {
-            if self.raise_format(now_us) {
+            if self.raise_format(now_us) && !self.first_slot.is_busy() {
                 self.slots.begin_return(self.scrub.slot(), &mut self.disk);
             }
             return;
@@ -385,8 +392,13 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Returns the size of the reserve for checkpoints. A checkpoint frees no space in a log with
+    /// one slot, so the reserve grows with that slot.
     fn spare_bytes_needed(&self) -> u64 {
-        self.forecast.reserve_bytes(self.retained.infos(), self.retained.retained_count())
+        let bytes =
+            self.forecast.reserve_bytes(self.retained.infos(), self.retained.retained_count());
+        let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
+        self.first_slot.sparse_bytes().map_or(bytes, |slot| bytes.min(slot / 2 + 2 * newest))
     }
 
     pub(super) fn update_space_level(&mut self, events: &mut Vec<Event>) {

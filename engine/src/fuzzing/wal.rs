@@ -16,7 +16,8 @@ use self::model::{Contents, Model};
 use super::keyring::TestKeyring;
 use crate::Identity;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
-use crate::disk::{Class, Completion, Disk, Op, Tag, forward_queries};
+use crate::disk::{Class, Completion, Disk, Op, RETRY_US, Tag, forward_queries};
+use crate::format::slot_path;
 use crate::random::Random;
 use crate::wal::log::SharedLog;
 use crate::wal::{Error, METADATA_BYTES_MAX, NODE, Options};
@@ -27,6 +28,8 @@ const STEPS_MAX: usize = 64;
 const SLOT_BYTES: u64 = 64 << 10;
 /// The limit of an atomic batch in a file of [`SLOT_BYTES`].
 const ATOMIC_BYTES_MAX: usize = (16 << 10) - 128;
+/// A file size at which the first file grows in several steps.
+const GROWING_SLOT_BYTES: u64 = 2 << 20;
 const DIR: &str = "data";
 const IDENTITY: Identity = Identity { node: NODE, ..super::world::IDENTITY };
 
@@ -41,6 +44,8 @@ pub struct WalCounters {
     pub reused_after_trim: u64,
     /// Appends that found the log full.
     pub full: u64,
+    /// Calls that found the disk too full for the first file to grow.
+    pub full_in_first_file: u64,
     /// Torn writes that began with an atomic batch of several entries.
     pub torn_atomic: u64,
     /// Recoveries of a log that had discarded entries.
@@ -73,6 +78,8 @@ pub fn wal_crash_images(seed: u64, counters: &mut WalCounters) {
             (step[0], step[1]) = (step[0] % 12, step[1] | 0xc0);
         }
     }
+    // Select the larger files for a fixed share of the seeds.
+    script[1] = if seed % 4 == 2 { script[1] & !2 | 4 } else { script[1] & !4 };
     *counters = Harness { counters: *counters, ..Harness::new(&script) }.run(&script, true);
 }
 
@@ -112,11 +119,11 @@ struct Harness {
 type Log = SharedLog<RecordingDisk>;
 
 impl Harness {
-    /// The argument of the first step selects encryption and a size limit.
+    /// The argument of the first step selects encryption, and a size limit or larger files.
     fn new(script: &[u8]) -> Harness {
         let flags = script.get(1).copied().unwrap_or(0);
         let options = Options {
-            slot_bytes: SLOT_BYTES,
+            slot_bytes: if flags & 6 == 4 { GROWING_SLOT_BYTES } else { SLOT_BYTES },
             space_bytes_max: if flags & 2 == 0 { 0 } else { 7 * SLOT_BYTES },
             checkpoint_bytes: 4096,
             keyring: (flags & 1 != 0).then(|| TestKeyring::of(&[1])),
@@ -134,6 +141,9 @@ impl Harness {
         for (op, amount) in steps.chain([(31, 0)]) {
             let before_end = |count: u8| log.last_index().saturating_sub((amount % count).into());
             match op {
+                0..=7 | 16..=18 if self.options.slot_bytes == GROWING_SLOT_BYTES => {
+                    self.on_full_disk(&log, (op < 8).then_some(amount));
+                }
                 0..=11 => self.append(&log, amount, op >= 8),
                 12 | 13 => self.truncate(&log, before_end(16)),
                 14 => self.reset(&log, before_end(8) + u64::from(amount / 32)),
@@ -193,6 +203,28 @@ impl Harness {
             }
             Err(error) => panic!("an append failed: {error}"),
         }
+    }
+
+    /// Appends or syncs while another process has filled the disk.
+    fn on_full_disk(&mut self, log: &Log, amount: Option<u8>) {
+        self.device.set_capacity(Some(self.device.used_bytes()));
+        let write = |_| {
+            if let Some(payload) = amount.map(|amount| self.payload(56 * usize::from(amount))) {
+                log.append(&[&payload])?;
+                self.model().append(vec![payload], false);
+            }
+            log.sync()
+        };
+        match (0..4).try_for_each(write) {
+            Ok(()) => {}
+            Err(Error::Full) => self.counters.full_in_first_file += 1,
+            Err(error) => panic!("a full disk has stopped the log: {error}"),
+        }
+        self.device.set_capacity(None);
+        // A trim waits for the next attempt to allocate.
+        self.device.advance(self.device.now_us() + 2 * RETRY_US);
+        self.trim(log);
+        self.sync(log);
     }
 
     fn sync(&self, log: &Log) {
@@ -319,7 +351,7 @@ impl Harness {
         self.counters.torn_atomic += u64::from(report.torn.is_some() && is_atomic_next);
         self.counters.trimmed += u64::from(expected.model.discarded > 0);
         self.counters.reused_after_trim +=
-            u64::from(model.bytes() > report.slots as u64 * SLOT_BYTES);
+            u64::from(model.bytes() > report.slots as u64 * self.options.slot_bytes);
         self.history.lock().expected = Expected { model, change: None };
         log
     }
@@ -359,6 +391,11 @@ struct RecordingDisk {
 impl Disk for RecordingDisk {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
         let is_read = matches!(op, Op::Read { .. });
+        if let (Class::Growth, Op::Write { offset, buf, .. }) = (class, &op) {
+            let mut old = buf.as_slice().to_vec();
+            self.device.read_at(&slot_path(0), *offset, &mut old);
+            assert!(old.iter().all(|byte| *byte == 0), "zeros are written over data");
+        }
         self.disk.submit(class, tag, op);
         if !is_read {
             let History { expected, points } = &mut *self.history.lock();

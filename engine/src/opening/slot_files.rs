@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::disk::FileId;
 use crate::disk::blocking::Blocking;
 use crate::disk::region::RegionWriter;
+use crate::disk::{FileId, Layout};
 use crate::log::recovery::Slots;
 
 /// In-memory copies of segments by slot, for the segment cache. Each reaches from the start of its
@@ -49,6 +49,8 @@ impl Slots for SlotFiles<'_, '_> {
         self.io.read_range(self.files[&slot], offset, bytes, into)
     }
 
+    /// Skips the end of a sparse slot that was never written. Recovery rereads the block after the
+    /// last frame with [`Slots::read`], so a wrong layout cannot shorten the log.
     fn read_streaming(
         &mut self,
         slot: u32,
@@ -56,7 +58,19 @@ impl Slots for SlotFiles<'_, '_> {
         into: &mut Vec<u8>,
         seen: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
-        self.io.read_streaming(self.files[&slot], 0, bytes, into, seen)
+        let file = self.files[&slot];
+        let layout = (self.files.len() == 1).then(|| self.io.layout(file)).flatten();
+        let sparse = layout.filter(|it| !it.has_all_blocks && it.written_end < bytes);
+        let Some(Layout { written_end, .. }) = sparse else {
+            return self.io.read_streaming(file, 0, bytes, into, seen);
+        };
+        let mut written = Vec::new();
+        let unreadable = self.io.read_range(file, 0, written_end, &mut written);
+        // The allocator provides these zeros without touching their pages.
+        *into = vec![0; usize::try_from(bytes).expect("a slot is at most 1 GiB")];
+        into[..written.len()].copy_from_slice(&written);
+        seen(into);
+        unreadable
     }
 
     fn keep(&mut self, slot: u32, segment: &[u8]) {

@@ -4,6 +4,7 @@
 //! left both, startup keeps the log file and removes the tombstone.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 use super::Opening;
@@ -13,9 +14,13 @@ use crate::disk::blocking::was_refused;
 use crate::disk::refusal::is_refusal;
 use crate::disk::{FileId, Op, WriteBuf, WriteSync};
 use crate::error::OpenError;
-use crate::format::{CHECKPOINT_DIR, SLOT_DIR, slot_path, slot_temporary_path, tombstone_path};
+use crate::format::{
+    BLOCK_BYTES, CHECKPOINT_DIR, SLOT_DIR, slot_path, slot_temporary_path, tombstone_path,
+};
 use crate::mutant::{self, Mutant};
 use crate::names::{SlotName, is_tail, slot_number};
+use crate::options::Options;
+use crate::segment::first_slot::{FirstSlot, initial_bytes};
 use crate::types::Meta;
 
 impl Opening<'_> {
@@ -75,9 +80,12 @@ impl Opening<'_> {
 
     /// Creates the first log file of a new directory synchronously, so that the first write does
     /// not wait for preallocation.
-    pub(super) fn make_first_slot(&mut self, meta: &Meta) -> Result<FileId, OpenError> {
-        let bytes = meta.slot_bytes;
-        match self.create_first_slot(bytes) {
+    pub(super) fn make_first_slot(
+        &mut self,
+        options: &Options,
+    ) -> Result<(FileId, FirstSlot), OpenError> {
+        let bytes = options.slot_bytes;
+        match self.create_first_slot(options) {
             Err(OpenError::Io { source, .. }) if is_refusal(&source) => {
                 Err(OpenError::NoSpace { dir: self.dir.clone(), bytes, source })
             }
@@ -85,15 +93,33 @@ impl Opening<'_> {
         }
     }
 
-    fn create_first_slot(&mut self, bytes: u64) -> Result<FileId, OpenError> {
+    /// Returns what remains to be allocated of the first log file of an existing directory.
+    pub(super) fn resume_first_slot(&mut self, files: &Files, options: &Options) -> FirstSlot {
+        let Some(&file) = files.get(&0) else { return FirstSlot::default() };
+        let bytes = options.slot_bytes;
+        let layout = self.io.layout(file);
+        if !options.starts_small {
+            if files.len() == 1 && layout.is_some_and(|it| !it.has_all_blocks) {
+                // As for the other files of a sparse copy, a failure does not prevent the start.
+                drop(self.io.run_raw(Op::Reserve { file, offset: 0, bytes }));
+            }
+            return FirstSlot::default();
+        }
+        let is_complete = files.len() > 1 || layout.is_some_and(|it| it.has_all_blocks);
+        let written_end = layout.map_or(bytes, |it| it.written_end);
+        FirstSlot::new(file, bytes, if is_complete { bytes } else { 0 }, written_end)
+    }
+
+    fn create_first_slot(&mut self, options: &Options) -> Result<(FileId, FirstSlot), OpenError> {
         let path = slot_temporary_path(0);
         let file = self.io.create(&path)?;
-        self.fill_slot(file, bytes).map_err(|source| self.io.failed("write", &path, source))?;
+        let filled = self.fill_slot(file, options);
+        let filled = filled.map_err(|source| self.io.failed("write", &path, source))?;
         self.io.run("sync", &path, Op::Sync { file })?;
         self.io.rename(&path, &slot_path(0))?;
         self.io.sync_dir(SLOT_DIR)?;
         self.report.slots = 1;
-        Ok(file)
+        Ok((file, FirstSlot::new(file, options.slot_bytes, filled, filled)))
     }
 
     fn open_slots(&mut self, numbers: &BTreeSet<u32>, expected: u64) -> Result<Files, OpenError> {
@@ -115,14 +141,32 @@ impl Opening<'_> {
         Ok(files)
     }
 
-    fn fill_slot(&mut self, file: FileId, bytes: u64) -> std::io::Result<()> {
-        self.io.run_raw(Op::Allocate { file, bytes })?;
+    /// Gives the first log file its length, and returns how much of it is allocated.
+    fn allocate_slot(&mut self, file: FileId, options: &Options) -> io::Result<u64> {
+        let (bytes, block) = (options.slot_bytes, BLOCK_BYTES as u64);
+        if options.starts_small {
+            match self.io.run_raw(Op::Reserve { file, offset: bytes - block, bytes: block }) {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+                reserved => {
+                    reserved?;
+                    let bytes = initial_bytes(bytes);
+                    return self.io.run_raw(Op::Reserve { file, offset: 0, bytes }).map(|_| bytes);
+                }
+            }
+        }
+        self.io.run_raw(Op::Allocate { file, bytes }).map(|_| bytes)
+    }
+
+    /// Returns how much of the first log file it has allocated and zero-filled.
+    fn fill_slot(&mut self, file: FileId, options: &Options) -> io::Result<u64> {
+        let bytes = self.allocate_slot(file, options)?;
         let piece = usize::try_from(bytes.min(1 << 20)).expect("at most 1 MiB");
         let zeros = Arc::new(AlignedBuf::zeroed(piece));
         let writes = (0..bytes).step_by(zeros.len()).map(|offset| {
             let buf = WriteBuf::Owned(Arc::clone(&zeros));
             Op::Write { file, offset, buf, sync: WriteSync::Deferred }
         });
-        self.io.run_all(writes.collect()).into_iter().try_for_each(|result| result.map(|_| ()))
+        self.io.run_all(writes.collect()).into_iter().try_for_each(|result| result.map(drop))?;
+        Ok(bytes)
     }
 }

@@ -3,7 +3,7 @@
 //! A slot is created under a temporary name, allocated, synced and renamed, and then its directory
 //! is synced. A file with a slot's final name therefore has all its blocks. If the file system does
 //! not reserve blocks on allocation, the slot is zero-filled before the sync; otherwise
-//! [`ZeroFill`] decides later.
+//! [`ZeroFill`] decides later. Only the [first slot](super::first_slot) can be sparse.
 //!
 //! The last free slots are a reserve, so that a node with a full disk can still collect garbage and
 //! vote:
@@ -286,6 +286,11 @@ impl SlotTable {
         self.zero_fill.record_frame(bytes);
     }
 
+    /// See [`ZeroFill::has_small_frames`].
+    pub(crate) fn has_small_frames(&self) -> bool {
+        self.zero_fill.has_small_frames()
+    }
+
     /// Records the slots in which recovery found no segment, so that they can be zero-filled.
     ///
     /// Requires: no slot has been taken yet.
@@ -541,8 +546,8 @@ impl SlotTable {
         Ok(progress == Progress::Returned)
     }
 
-    /// Records whether the disk is too full to reserve space for the next checkpoint. That
-    /// reservation has priority over new log files.
+    /// Records whether the disk is too full for a reservation that has priority over new log files:
+    /// that for the next checkpoint, for overwrites or for the first log file.
     pub(crate) fn set_spare_starved(&mut self, is_spare_starved: bool) {
         self.is_spare_starved = is_spare_starved;
     }

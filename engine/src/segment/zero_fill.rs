@@ -93,6 +93,11 @@ impl ZeroFill {
             (self.frame_bytes_mean * (MEAN_FRAMES - 1) + bytes as u64) / MEAN_FRAMES;
     }
 
+    /// Whether recent frames were so small that zeros pay off.
+    pub(super) fn has_small_frames(&self) -> bool {
+        self.frame_bytes_mean < self.below_bytes
+    }
+
     /// Returns the operation that writes zeros at `offset`.
     pub(super) fn write_op(&self, file: FileId, offset: u64) -> Op {
         let buf = WriteBuf::Owned(Arc::clone(&self.zeros));
@@ -115,7 +120,7 @@ impl ZeroFill {
         disk: &mut dyn Disk,
     ) {
         let is_due = self.in_flight.is_none()
-            && self.frame_bytes_mean < self.below_bytes
+            && self.has_small_frames()
             && open_bytes >= self.slot_bytes / START_DIVISOR;
         let Some(&offset) = self.blank.get(&slot).filter(|_| is_due) else { return };
         if offset == 0 && !disk.is_preallocated(file) {

@@ -326,6 +326,7 @@ fn crash_images_keep_synced_entries_and_checkpoints() {
         wal_crash_images(seeds.next().unwrap(), &mut counters);
     }
     assert!(counters.torn > 50 && counters.reused_after_trim > 0, "{counters:?}");
+    assert!(counters.full_in_first_file > 0, "{counters:?}");
     assert!(counters.full > 0 && counters.torn_atomic > 5, "{counters:?}");
     assert!(counters.trimmed > images / 10 && counters.read_only > images / 2, "{counters:?}");
     let outcomes = [counters.in_truncation, counters.in_reset, counters.in_metadata];

@@ -6,13 +6,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use engine::Wal;
-use engine::wal::{Backend, Options};
+use engine::wal::{Backend, Error, Options};
 use kit::small_disk::SmallDisk;
 
-use crate::wal_support::{drain, fill, limited, log_files, on_backends, on_default_backend, small};
+use crate::wal_support::{
+    checked_indices, drain, fill, io_counter, isolated, limited, log_files, on_backends,
+    on_default_backend, payload, small, sync_each_upto,
+};
 
-fn allocated_mebibytes(dir: &Path) -> u64 {
-    let output = Command::new("du").arg("-sm").arg(dir).output().unwrap();
+fn allocated_kibibytes(dir: &Path) -> u64 {
+    let output = Command::new("du").arg("-sk").arg(dir).output().unwrap();
     String::from_utf8(output.stdout).unwrap().split_whitespace().next().unwrap().parse().unwrap()
 }
 
@@ -34,17 +37,95 @@ fn assert_cycles(dir: &Path, options: &Options) {
     wal.close().unwrap();
 }
 
-/// Regression: a log of one entry took 260 MiB.
+fn assert_stays_small(dir: &Path, options: &Options) {
+    for _ in 0..2 {
+        let wal = Wal::open_with(dir, options).unwrap();
+        wal.append("entry").and_then(|_| wal.sync()).unwrap();
+        let excess = || Some(allocated_kibibytes(dir)).filter(|kibibytes| *kibibytes > 512);
+        assert_eq!(kit::wait::within(Duration::from_millis(300), excess), None);
+    }
+    assert_eq!(log_files(dir).len(), 1);
+}
+
+fn default_on(backend: Backend) -> Options {
+    let mut options = Options::default();
+    options.backend = backend;
+    options
+}
+
+/// Regression: a log of one entry took 68 MiB.
 #[test]
-fn new_default_log_has_one_file() {
-    on_default_backend(|dir, _| {
-        for _ in 0..2 {
-            let wal = Wal::open(dir).unwrap();
-            wal.append("entry").and_then(|_| wal.sync()).unwrap();
-            let excess = || Some(allocated_mebibytes(dir)).filter(|mebibytes| *mebibytes > 72);
-            assert_eq!(kit::wait::within(Duration::from_millis(300), excess), None);
+fn new_default_log_takes_half_a_mebibyte() {
+    on_backends(|dir, options| assert_stays_small(dir, &default_on(options.backend)));
+}
+
+/// Regression: the reserve for overwrites took another 128 MiB.
+#[test]
+fn new_default_log_takes_half_a_mebibyte_on_xfs() {
+    let _deadline = kit::wait::Deadline::start();
+    let Some(disk) = SmallDisk::format(1 << 30, ("mkfs.xfs", &[]), &[]) else { return };
+    assert_stays_small(&disk.path().join("log"), &Options::default());
+}
+
+#[test]
+fn first_file_that_cannot_grow_makes_the_log_full() {
+    let _deadline = kit::wait::Deadline::start();
+    let Some(disk) = SmallDisk::mount(16 << 20) else { return };
+    for backend in [Backend::Auto, Backend::Syscall] {
+        let (dir, options) = (disk.path().join(format!("{backend:?}")), default_on(backend));
+        let wal = Wal::open_with(&dir, &options).unwrap();
+        sync_each_upto(&wal, 100);
+        // This waits for the checkpoint's reserve.
+        wal.trim().unwrap();
+        disk.fill().unwrap();
+        let write = |index| wal.append(payload(index)).and_then(|_| wal.sync()).err();
+        assert!(matches!((101..).find_map(write), Some(Error::Full)));
+        let durable = wal.durable_index();
+        wal.checkpoint(50, b"state").and_then(|()| wal.trim()).unwrap();
+        drop(wal);
+
+        let wal = Wal::open_with(&dir, &options).unwrap();
+        assert!(checked_indices(&wal).into_iter().eq(51..=durable));
+        disk.free().unwrap();
+        kit::wait::until("the log has space", || wal.append(payload(durable + 1)).is_ok());
+        sync_each_upto(&wal, durable + 100);
+    }
+}
+
+/// Each copy has holes where the original has reserved blocks or zeros, also within its last entry.
+#[test]
+fn sparse_copies_of_a_small_log_keep_their_entries_and_grow() {
+    on_backends(|dir, mut options| {
+        options.slot_bytes = 8 << 20;
+        let wal = Wal::open_with(dir.join("log"), &options).unwrap();
+        sync_each_upto(&wal, 30);
+        wal.append(vec![0; 100_000]).and_then(|_| wal.close()).unwrap();
+        let script = "cp -r --sparse=always log sparse && cp -r --sparse=never log dense \
+                      && mkdir tar && tar -cS -C log . | tar -x -C tar";
+        assert!(
+            Command::new("sh").args(["-c", script]).current_dir(dir).status().unwrap().success()
+        );
+        for copy in ["log", "sparse", "dense", "tar"].map(|name| dir.join(name)) {
+            for last in [200, 600] {
+                sync_each_upto(&Wal::open_with(&copy, &options).unwrap(), last);
+            }
+            let wal = Wal::open_with(&copy, &options).unwrap();
+            let expected = |index| if index == 31 { vec![0; 100_000] } else { payload(index) };
+            assert!(wal.entries(..).map(|it| it.unwrap().payload).eq((1..=600).map(expected)));
+            assert!(allocated_kibibytes(&log_files(&copy)[0]) >= 8 << 10, "{}", copy.display());
         }
-        assert_eq!(log_files(dir).len(), 1);
+    });
+}
+
+#[test]
+fn reopening_a_small_log_does_not_read_its_holes() {
+    isolated(|| {
+        let dir = kit::scratch::dir();
+        let open = || Wal::open_with(dir.path(), &default_on(Backend::Syscall)).unwrap();
+        sync_each_upto(&open(), 100);
+        let before = io_counter("self", "rchar");
+        assert_eq!(open().last_index(), 100);
+        assert!(io_counter("self", "rchar") - before < 4 << 20);
     });
 }
 

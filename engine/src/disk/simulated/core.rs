@@ -1,6 +1,7 @@
 //! The simulated device: its clock, its in-flight operations, and their outcomes.
 
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::faults::Fault;
@@ -55,8 +56,8 @@ pub(super) struct InFlightOp {
 enum Action {
     Open { path: String, mode: OpenMode },
     Close { file: FileId },
-    Write { inode: Inode, end: u64 },
-    Allocate { inode: Inode, bytes: u64 },
+    Write { inode: Inode, range: Range<u64> },
+    Allocate { inode: Inode, range: Range<u64> },
     Read { inode: Inode, offset: u64, buf: AlignedBuf },
     Sync { inode: Inode, covered: Covered },
     SyncDir { path: String, covered: Covered },
@@ -165,7 +166,12 @@ impl Core {
             Op::Allocate { file, bytes } => {
                 let inode = self.inode(file)?;
                 self.volume.start(number, Effect::Size { inode, bytes });
-                Action::Allocate { inode, bytes }
+                Action::Allocate { inode, range: 0..bytes }
+            }
+            Op::Reserve { file, offset, bytes } => {
+                let (inode, range) = (self.inode(file)?, offset..offset + bytes);
+                self.volume.start(number, Effect::Reserve { inode, range: range.clone() });
+                Action::Allocate { inode, range }
             }
             Op::Write { file, offset, buf, sync } => {
                 let inode = self.inode(file)?;
@@ -213,14 +219,14 @@ impl Core {
             self.remap_unreadable(inode, offset, offset + (pages.len() * PAGE_BYTES) as u64);
             self.volume.start(number, Effect::Write { inode, offset, pages, sync });
         }
-        Action::Write { inode, end }
+        Action::Write { inode, range: offset..end }
     }
 
     fn covered(&self, before: OpNumber) -> Covered {
         Covered { before, unpolled: self.unpolled.clone() }
     }
 
-    fn inode(&self, file: FileId) -> io::Result<Inode> {
+    pub(super) fn inode(&self, file: FileId) -> io::Result<Inode> {
         self.open.get(&file).copied().ok_or_else(|| data_dir::not_open(file))
     }
 
@@ -317,12 +323,8 @@ impl Core {
             Action::Close { file } => {
                 self.open.remove(&file).ok_or_else(|| data_dir::not_open(file))?;
             }
-            Action::Write { inode, end } => {
-                self.check_capacity(number, inode, end)?;
-                self.volume.apply_pending(number)?;
-            }
-            Action::Allocate { inode, bytes } => {
-                self.check_capacity(number, inode, bytes)?;
+            Action::Write { inode, range } | Action::Allocate { inode, range } => {
+                self.check_capacity(number, inode, &range)?;
                 self.volume.apply_pending(number)?;
             }
             Action::Sync { inode, covered } => self.volume.file_mut(inode).sync(&covered),
@@ -401,12 +403,21 @@ impl Core {
         Done::Read { buf, read }
     }
 
-    /// Fails operation `number` if growing the file to `bytes` would exceed the disk's capacity.
-    fn check_capacity(&mut self, number: OpNumber, inode: Inode, bytes: u64) -> io::Result<()> {
+    /// Fails operation `number` if the blocks for `range` would exceed the disk's capacity.
+    fn check_capacity(
+        &mut self,
+        number: OpNumber,
+        inode: Inode,
+        range: &Range<u64>,
+    ) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else {
             return Ok(());
         };
-        let more = bytes.saturating_sub(self.volume.file(inode).current.bytes());
+        let file = self.volume.file(inode);
+        // Only a reservation leaves a hole before its range.
+        let from = if self.volume.is_reserving(number) { range.start } else { 0 };
+        let more = range.end.saturating_sub(file.current.bytes().max(from))
+            + file.holes.bytes_within(range);
         if more == 0 || self.volume.used_bytes() + more <= capacity {
             return Ok(());
         }

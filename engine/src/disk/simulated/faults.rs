@@ -40,7 +40,7 @@ pub struct SimFaults {
     pub sync_error_ppm: u32,
     /// Rate of other operations that report an I/O error and have no effect.
     pub other_error_ppm: u32,
-    /// Limit on the total size of all files. Operations that would exceed it fail with
+    /// Limit on the total size of all files, less their holes. Operations that would exceed it fail with
     /// `StorageFull`.
     pub capacity_bytes: Option<u64>,
     /// Rate of operations that fail with `StorageFull` although they fit, while less than 512 KiB
@@ -107,7 +107,7 @@ pub enum OpKind {
     SyncDir,
     /// [`Op::Open`].
     Open,
-    /// [`Op::Allocate`].
+    /// [`Op::Allocate`] and [`Op::Reserve`].
     Allocate,
     /// [`Op::Rename`].
     Rename,
@@ -128,7 +128,7 @@ impl OpKind {
             Op::Sync { .. } => OpKind::Sync,
             Op::SyncDir { .. } => OpKind::SyncDir,
             Op::Open { .. } => OpKind::Open,
-            Op::Allocate { .. } => OpKind::Allocate,
+            Op::Allocate { .. } | Op::Reserve { .. } => OpKind::Allocate,
             Op::Rename { .. } => OpKind::Rename,
             Op::Remove { .. } => OpKind::Remove,
             Op::MakeDir { .. } => OpKind::MakeDir,

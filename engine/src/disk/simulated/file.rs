@@ -1,8 +1,10 @@
 //! A simulated file: its current content, its durable content, and its unsynced writes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
+use super::holes::Holes;
 use super::image::{self, Image, Page};
 use super::random::Random;
 use super::{Covered, Crash, Fate, OpNumber, PAGE_BYTES, SECTOR_BYTES, SECTORS_PER_PAGE, Unsynced};
@@ -23,12 +25,41 @@ pub(super) struct File {
     dirty: BTreeMap<usize, Vec<Version>>,
     /// Unsynced size changes, oldest first.
     sizes: Vec<(OpNumber, u64)>,
+    /// The parts of the current content that take no space.
+    pub(super) holes: Holes,
+    /// The holes that a power loss leaves. It undoes all unsynced reservations.
+    durable_holes: Holes,
+    /// Unsynced reservations, oldest first.
+    reserved: Vec<(OpNumber, Range<u64>)>,
 }
 
 impl File {
     pub(super) fn with_bytes(bytes: &[u8]) -> File {
         let image = Image::from_bytes(bytes);
         File { current: image.clone(), durable: image, ..File::default() }
+    }
+
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        self.current.bytes() - self.holes.bytes_within(&(0..self.current.bytes()))
+    }
+
+    /// Gives `range` its blocks. A shorter file is extended, and has a hole before `range`.
+    pub(super) fn reserve(&mut self, op: OpNumber, range: Range<u64>) {
+        let bytes = self.current.bytes();
+        if range.end > bytes {
+            self.holes.add(bytes..range.end);
+            self.durable_holes.add(bytes..range.end);
+            self.current.grow_to(range.end);
+            self.sizes.push((op, range.end));
+        }
+        self.holes.fill(&range);
+        self.reserved.push((op, range));
+    }
+
+    /// Gives a written `range` its blocks. A power loss may keep the data, so it keeps the blocks.
+    fn fill(&mut self, range: &Range<u64>) {
+        self.holes.fill(range);
+        self.durable_holes.fill(range);
     }
 
     /// Applies a write to both the current and the durable content.
@@ -39,6 +70,7 @@ impl File {
             self.current.set_page(at, Arc::clone(page));
             self.durable.set_page(at, Arc::clone(page));
         }
+        self.fill(&(offset..end));
         self.current.grow_to(end);
         self.durable.grow_to(end);
     }
@@ -51,6 +83,7 @@ impl File {
             self.current.set_page(at, Arc::clone(page));
             self.dirty.entry(at).or_default().push(Version { op, page: Arc::clone(page) });
         }
+        self.fill(&(offset..end));
         if end > self.current.bytes() {
             self.current.grow_to(end);
             self.sizes.push((op, end));
@@ -77,6 +110,7 @@ impl File {
     }
 
     pub(super) fn set_bytes(&mut self, op: OpNumber, bytes: u64) {
+        self.fill(&(0..u64::MAX));
         self.current.set_bytes(bytes);
         let pages = image::page_of(bytes.next_multiple_of(PAGE_BYTES as u64));
         self.dirty.retain(|&at, _| at < pages);
@@ -88,6 +122,9 @@ impl File {
     }
 
     pub(super) fn sync(&mut self, covered: &Covered) {
+        for (_, range) in self.reserved.extract_if(.., |(op, _)| covered.contains(*op)) {
+            self.durable_holes.fill(&range);
+        }
         if let Some(at) = self.sizes.iter().rposition(|(op, _)| covered.contains(*op)) {
             self.durable.set_bytes(self.sizes[at].1);
             self.sizes.drain(..=at);
@@ -142,6 +179,9 @@ impl File {
         }
         self.durable.set_bytes(bytes);
         self.sizes.clear();
+        self.reserved.clear();
+        self.durable_holes.fill(&(bytes..u64::MAX));
+        self.holes = self.durable_holes.clone();
         self.current = self.durable.clone();
     }
 

@@ -56,6 +56,11 @@ impl Image {
         self.bytes
     }
 
+    /// Returns the end of the last page that was written.
+    pub(super) fn written_end(&self) -> u64 {
+        (self.pages.len() * PAGE_BYTES) as u64
+    }
+
     /// Truncates the image, or extends it with zeros.
     pub(super) fn set_bytes(&mut self, bytes: u64) {
         let pages = page_of(bytes.next_multiple_of(PAGE_BYTES as u64));

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::file::File;
@@ -55,6 +56,7 @@ impl Change {
 pub(super) enum Effect {
     Write { inode: Inode, offset: u64, pages: Vec<Arc<Page>>, sync: WriteSync },
     Size { inode: Inode, bytes: u64 },
+    Reserve { inode: Inode, range: Range<u64> },
     Create { path: String },
     Rename { from: String, to: String },
     Remove { path: String },
@@ -90,6 +92,10 @@ impl Volume {
         self.pending_effects.remove(&op)
     }
 
+    pub(super) fn is_reserving(&self, op: OpNumber) -> bool {
+        matches!(self.pending_effects.get(&op), Some(Effect::Reserve { .. }))
+    }
+
     fn perform(&mut self, op: OpNumber, effect: Effect) -> io::Result<()> {
         match effect {
             Effect::Write { inode, offset, pages, sync } => {
@@ -102,6 +108,10 @@ impl Volume {
             }
             Effect::Size { inode, bytes } => {
                 self.file_mut(inode).set_bytes(op, bytes);
+                Ok(())
+            }
+            Effect::Reserve { inode, range } => {
+                self.file_mut(inode).reserve(op, range);
                 Ok(())
             }
             Effect::Create { path } => self.create(op, path),
@@ -140,7 +150,7 @@ impl Volume {
 
     pub(super) fn used_bytes(&self) -> u64 {
         let linked: BTreeSet<Inode> = self.names.values().filter_map(Node::inode).collect();
-        linked.iter().map(|inode| self.file(*inode).current.bytes()).sum()
+        linked.iter().map(|inode| self.file(*inode).allocated_bytes()).sum()
     }
 
     fn create(&mut self, op: OpNumber, path: String) -> io::Result<()> {
@@ -271,6 +281,7 @@ impl Volume {
                 self.file_mut(inode).write_cached(op, offset, &pages);
             }
             other @ (Effect::Size { .. }
+            | Effect::Reserve { .. }
             | Effect::Create { .. }
             | Effect::Rename { .. }
             | Effect::Remove { .. }
@@ -364,7 +375,9 @@ impl Node {
 impl Effect {
     fn inode(&self) -> Option<Inode> {
         match self {
-            Effect::Write { inode, .. } | Effect::Size { inode, .. } => Some(*inode),
+            Effect::Write { inode, .. }
+            | Effect::Size { inode, .. }
+            | Effect::Reserve { inode, .. } => Some(*inode),
             Effect::Create { .. }
             | Effect::Rename { .. }
             | Effect::Remove { .. }

@@ -48,6 +48,11 @@ enum Work {
         bytes: u64,
         step: AllocateStep,
     },
+    Reserve {
+        file: Arc<OpenFile>,
+        offset: u64,
+        bytes: u64,
+    },
     Write {
         file: Arc<OpenFile>,
         offset: u64,
@@ -139,6 +144,9 @@ impl InFlightOp {
                 let step = AllocateStep::Reserve(data_dir::unallocated_start(&file.fd, bytes)?);
                 Work::Allocate { file, bytes, step }
             }
+            Op::Reserve { file, offset, bytes } => {
+                Work::Reserve { file: files.file(file)?, offset, bytes }
+            }
             Op::Write { file, offset, buf, sync } => new_write(files, file, offset, buf, sync)?,
             Op::Read { file, offset, buf } => {
                 length(buf.len())?;
@@ -185,6 +193,10 @@ impl InFlightOp {
                     file.with_file_flags(opcode::Ftruncate::new(file.target(), *bytes).build())
                 }
             },
+            Work::Reserve { file, offset, bytes } => {
+                let entry = opcode::Fallocate::new(file.target(), *bytes).offset(*offset);
+                file.with_file_flags(entry.build())
+            }
             Work::Write { file, offset, buf, sync, written } => match &buf.as_slice()[*written..] {
                 [] if *written > 0 => sync_entry(file),
                 rest => write(file, *offset + *written as u64, rest, *sync),
@@ -222,6 +234,7 @@ impl InFlightOp {
             Work::MakeDir { exists, .. } => *exists,
             Work::Close { .. }
             | Work::Allocate { .. }
+            | Work::Reserve { .. }
             | Work::Write { .. }
             | Work::Read { .. }
             | Work::Sync { .. }
@@ -293,9 +306,11 @@ impl InFlightOp {
             }
             // An interrupted close still releases the descriptor.
             Work::Close { .. } if result == Err(Errno::INTR) => Next::Completed(Ok(Done::Nothing)),
-            Work::Close { .. } | Work::Sync { .. } | Work::Rename { .. } | Work::Remove { .. } => {
-                Next::Completed(nothing(result))
-            }
+            Work::Close { .. }
+            | Work::Reserve { .. }
+            | Work::Sync { .. }
+            | Work::Rename { .. }
+            | Work::Remove { .. } => Next::Completed(nothing(result)),
         }
     }
 
@@ -343,6 +358,7 @@ impl Work {
             Work::Open { .. }
             | Work::Close { .. }
             | Work::Allocate { .. }
+            | Work::Reserve { .. }
             | Work::Write { .. }
             | Work::Read { .. }
             | Work::Sync { .. }
@@ -362,6 +378,7 @@ impl Work {
             Work::SyncDir { dir, .. } => dir.is_none(),
             Work::Open { .. }
             | Work::Allocate { .. }
+            | Work::Reserve { .. }
             | Work::Read { .. }
             | Work::Rename { .. }
             | Work::Remove { .. }

@@ -315,8 +315,11 @@ fn unreadable_checkpoint_is_an_error() {
 #[test]
 fn full_disk_has_room_only_for_a_checkpoint_of_the_expected_size() {
     let fixture = Fixture::new(&Options { checkpoint_bytes: 256 << 10, ..small() });
+    // The reserve has its full size once the first file is allocated, just before the second one.
+    fixture.append(2, 55_000);
+    fixture.log.sync().unwrap();
+    fixture.settle();
     fixture.device.set_capacity(Some(fixture.device.used_bytes()));
-    fixture.append(2, 1);
     fixture.log.checkpoint(1, &vec![1; 256 << 10]).unwrap();
     assert!(matches!(fixture.log.checkpoint(2, &vec![2; 1 << 20]), Err(Error::Full)));
     assert_eq!(fixture.log.last_checkpoint().unwrap().unwrap().index, 1);
