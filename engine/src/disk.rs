@@ -41,6 +41,7 @@ mod path;
 pub(crate) mod refusal;
 pub(crate) mod region;
 pub(crate) mod relay;
+pub(crate) mod reopening;
 mod schedule;
 pub mod signal;
 pub(crate) mod signal_mask;

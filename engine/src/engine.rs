@@ -26,6 +26,7 @@ use crate::disk::limited::Limited;
 use crate::disk::owner::Owner;
 use crate::disk::refusal::Refusing;
 use crate::disk::region::RegionWriter;
+use crate::disk::reopening::Reopening;
 use crate::disk::{Class, Completion, Disk, Done, Op, Wake, WriteBuf, WriteSync};
 use crate::error::{EngineError, Fault};
 use crate::event::{Event, Status};
@@ -56,7 +57,7 @@ mod space;
 mod values;
 
 /// A backend within the wrappers through which the engine uses it.
-type Layered<D> = Refusing<Encrypted<Limited<D>>>;
+type Layered<D> = Refusing<Encrypted<Limited<Reopening<D>>>>;
 
 /// The log and checkpoints of one data directory.
 pub struct Engine<D: Disk> {
@@ -360,14 +361,15 @@ impl<D: Disk> Engine<D> {
         self.log.is_settled(self.slots.ready_for(Purpose::Entries).is_some())
     }
 
-    /// Whether queued writes are waiting for a free log file on a full file system, or for missing
-    /// files. The writes are unacknowledged and may wait forever, so a shutdown should not wait for
-    /// them.
+    /// Whether queued writes are waiting for a free log file on a full file system, for a
+    /// descriptor or for missing files. The writes are unacknowledged and may wait forever, so a
+    /// shutdown should not wait for them.
     pub fn is_stuck(&self) -> bool {
         let lacks_slot = self.log.waits_for_slot()
             && self.slots.is_starved()
             && self.slots.ready_for(self.log.purpose()).is_none();
-        lacks_slot || self.lacks_blocks() || self.health().is_missing_files
+        let health = self.health();
+        lacks_slot || self.lacks_blocks() || health.is_missing_files || health.awaits_descriptor
     }
 
     /// Ends the current log segment early, for tests; see [`Log::end_segment`].

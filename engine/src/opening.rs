@@ -28,6 +28,7 @@ use crate::disk::blocking::{Blocking, was_refused};
 use crate::disk::encrypted::Encrypted;
 use crate::disk::limited::Limited;
 use crate::disk::refusal::Refusing;
+use crate::disk::reopening::Reopening;
 use crate::disk::{Disk, FileId, Op};
 use crate::engine::{Engine, Parts};
 use crate::error::{OpenError, Unusable};
@@ -112,6 +113,7 @@ pub fn open_with<D: Disk>(
 ) -> Result<Opened<D>, OpenError> {
     options.validate()?;
     let options = options.seeded();
+    let disk = Reopening::new(disk, options.open_slots_max);
     let mut disk = Refusing::new(Encrypted::new(Limited::new(disk, options.space_bytes_max)));
     let (loaded, created) =
         Opening::new(&mut disk, dir_for_messages).load_or_create_meta(&options, identity)?;
@@ -164,6 +166,7 @@ pub(crate) fn open_read_only<D: Disk>(
     options: Options,
     node: u64,
 ) -> Result<Opened<D>, OpenError> {
+    let disk = Reopening::new(disk, options.open_slots_max);
     let mut disk = Refusing::new(Encrypted::new(Limited::new(disk, 0)));
     let (mut opening, meta) =
         Opening::existing(&mut disk, dir_for_messages, options.keyring.as_deref())?;
@@ -580,8 +583,10 @@ impl Opening<'_> {
         let cache_bytes_max = if options.caches_segments { options.cache_bytes_max } else { 0 };
         let mut slots = SlotFiles::new(&mut self.io, files)
             .keeping(options.replay_bytes_max.min(cache_bytes_max), meta.slot_bytes);
-        let log = recover(&mut slots, &known)?;
+        let log = recover(&mut slots, &known);
         let mut copies = slots.into_copies();
+        self.io.check_reopened()?;
+        let log = log?;
         // Drop the copies that reach past a torn write, or that stem from an earlier attempt.
         copies.retain(|slot, copy| {
             let end = copy.region().filled().end as u64;

@@ -71,6 +71,9 @@ pub struct Options {
     ///
     /// Requires: `keeps_marks`, and no values are stored outside the log.
     pub starts_small: bool,
+    /// The most log files that are open at a time: at least 2, or 0 to keep all of them open. A log
+    /// file that is deleted while it is closed cannot be read any more.
+    pub open_slots_max: usize,
     /// The garbage collection threshold. It applies to the log files that are retained only for
     /// their values: the collector runs while less than this percentage of their bytes is live. At
     /// most 70; 0 disables garbage collection.
@@ -139,6 +142,7 @@ impl Default for Options {
             zero_fill_below_bytes: 32 << 10,
             slots_ready: 2,
             starts_small: false,
+            open_slots_max: 0,
             clean_below_percent: 60,
             clean_bytes_per_second: 8 << 20,
             scrub_bytes_per_second: 0,
@@ -214,6 +218,9 @@ impl Options {
         }
         if self.clean_below_percent > CLEAN_BELOW_PERCENT_MAX {
             return bad("clean_below_percent must be at most 70");
+        }
+        if self.open_slots_max == 1 {
+            return bad("open_slots_max must be 0 or at least 2");
         }
         if self.slots_ready == 0 {
             return bad("slots_ready must be at least 1");

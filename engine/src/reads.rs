@@ -24,6 +24,7 @@ use crate::checkpoint::bytes::{
 use crate::checkpoint::retention::Retained;
 use crate::damage::{Check, Damage};
 use crate::disk::owner::Owner;
+use crate::disk::reopening::is_not_reopened;
 use crate::disk::{Class, Disk, Done, Op};
 use crate::error::ReadError;
 use crate::event::Event;
@@ -242,10 +243,20 @@ impl Reads {
                 self.complete_entries(read, &span, result.map(bytes_of), context);
             }
             Read::Seek(read, seek) => self.complete_seek(read, *seek, result, context),
-            Read::Indexing(read, mut indexing) => {
-                context.slots.end_read(indexing.run().slot);
-                indexing.take(result);
-                self.continue_indexing(read, indexing, context);
+            Read::Indexing(mut read, mut indexing) => {
+                let slot = indexing.run().slot;
+                context.slots.end_read(slot);
+                match result {
+                    // The frames may be intact, so they must not be recorded as corrupt.
+                    Err(source) if is_not_reopened(&source) => {
+                        let result = read.finish(read_failed(slot, source));
+                        context.events.push(Event::Entries { id: read.id, result });
+                    }
+                    result => {
+                        indexing.take(result);
+                        self.continue_indexing(read, indexing, context);
+                    }
+                }
             }
             Read::Values(number, span) => {
                 self.complete_values(number, &span, result.map(bytes_of), context);

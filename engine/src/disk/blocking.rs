@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::buffer::{AlignedBuf, FramePool};
 use crate::disk::owner::Owner;
 use crate::disk::refusal::is_refusal;
+use crate::disk::reopening::is_not_reopened;
 use crate::disk::{Class, Completion, Disk, Done, FileId, Layout, Op, OpenMode};
 use crate::error::{OpenError, Unusable};
 use crate::format::BLOCK_BYTES;
@@ -32,6 +33,8 @@ pub(crate) struct Blocking<'a> {
     /// Results not yet collected, by operation number.
     completed: BTreeMap<u64, io::Result<Done>>,
     buffers: FramePool,
+    /// The error of a read that has not reached its file.
+    not_reopened: Option<io::Error>,
 }
 
 /// One chunk of a file, as read from the device.
@@ -61,6 +64,7 @@ impl<'a> Blocking<'a> {
             completions: Vec::new(),
             completed: BTreeMap::new(),
             buffers: FramePool::default(),
+            not_reopened: None,
         }
     }
 
@@ -70,6 +74,12 @@ impl<'a> Blocking<'a> {
         let dir = Path::new(&self.dir);
         let path = if path.is_empty() { dir.to_owned() } else { dir.join(path) };
         OpenError::Io { what: format!("{what} {}", path.display()), source: Arc::new(source) }
+    }
+
+    /// Fails if a read has not reached its log file. The blocks that it has reported as unreadable
+    /// may be intact.
+    pub(crate) fn check_reopened(&mut self) -> Result<(), OpenError> {
+        self.not_reopened.take().map_or(Ok(()), |source| Err(self.failed("read", "", source)))
     }
 
     pub(crate) fn into_other_completions(self) -> Vec<Completion> {
@@ -282,11 +292,16 @@ impl<'a> Blocking<'a> {
         bytes: usize,
         completed: io::Result<Done>,
     ) -> (AlignedBuf, Vec<u64>) {
-        if let Ok(done) = completed {
-            return (read_into(done), Vec::new());
-        }
+        let error = match completed {
+            Ok(done) => return (read_into(done), Vec::new()),
+            Err(error) => error,
+        };
         let mut whole = AlignedBuf::zeroed(bytes);
         whole.as_mut_slice().fill(UNREADABLE);
+        if is_not_reopened(&error) {
+            self.not_reopened = Some(error);
+            return (whole, vec![offset]);
+        }
         let mut unreadable = Vec::new();
         let offsets: Vec<u64> = (offset..).step_by(BLOCK_BYTES).take(bytes / BLOCK_BYTES).collect();
         let ops = offsets.iter().map(|at| self.read_op(file, *at, BLOCK_BYTES)).collect();
@@ -295,7 +310,11 @@ impl<'a> Blocking<'a> {
         for ((block, at), result) in blocks.zip(offsets).zip(results) {
             match result {
                 Ok(done) => block.copy_from_slice(read_into(done).as_slice()),
-                Err(_) => unreadable.push(at),
+                Err(error) => {
+                    unreadable.push(at);
+                    self.not_reopened =
+                        Some(error).filter(is_not_reopened).or(self.not_reopened.take());
+                }
             }
         }
         (whole, unreadable)

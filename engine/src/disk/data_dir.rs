@@ -59,6 +59,8 @@ pub(super) struct DataDir {
     /// lack of a descriptor.
     directories: Mutex<BTreeMap<String, Arc<OwnedFd>>>,
     is_missing_files: AtomicBool,
+    /// Whether an existing file has found no descriptor since the monitor's last check.
+    awaits_descriptor: AtomicBool,
     /// What the last new log file lacked. A checkpoint that succeeds does not end that shortage.
     log_shortage: LastShortage,
     other_shortage: LastShortage,
@@ -91,6 +93,7 @@ impl DataDir {
             log_files: LogFiles::default(),
             directories: Mutex::default(),
             is_missing_files: AtomicBool::new(false),
+            awaits_descriptor: AtomicBool::new(false),
             log_shortage: LastShortage::new(),
             other_shortage: LastShortage::new(),
         };
@@ -102,12 +105,18 @@ impl DataDir {
         Health {
             is_missing_files: self.is_missing_files.load(Ordering::Relaxed),
             is_low_for_overwrites: self.reserve.is_low(),
+            awaits_descriptor: self.awaits_descriptor.load(Ordering::Relaxed),
             shortage: self.other_shortage.get().or(self.log_shortage.get()),
         }
     }
 
     pub(super) fn set_missing_files(&self, is_missing: bool) {
         self.is_missing_files.store(is_missing, Ordering::Relaxed);
+    }
+
+    /// Lets the operations that wait for a descriptor try again.
+    pub(super) fn end_descriptor_backoff(&self) {
+        self.awaits_descriptor.store(false, Ordering::Relaxed);
     }
 
     /// Checks the files at once if an operation has not found its path, so that the engine suspends
@@ -150,11 +159,13 @@ impl DataDir {
     }
 
     /// Records that `path` is open as `fd`.
+    ///
+    /// Errors: `path` is a log file that was open before, and has been replaced since.
     pub(super) fn opened(&self, path: &str, fd: &OwnedFd) -> io::Result<()> {
         let stat = fs::fstat(fd)?;
         let file_system =
             if stat.st_dev == self.device { self.file_system } else { FileSystem::of(fd)? };
-        self.expected.opened(path, file_system.has_stable_inodes().then(|| inode_of(&stat)));
+        self.expected.opened(path, fd, file_system.has_stable_inodes().then(|| inode_of(&stat)))?;
         self.shortage_of(path).set(None);
         Ok(())
     }
@@ -169,6 +180,9 @@ impl DataDir {
             open_error(errno, mode)
         };
         self.shortage_of(path).set(Shortage::of(&error));
+        if mode == OpenMode::Existing && Shortage::of(&error) == Some(Shortage::Descriptors) {
+            self.awaits_descriptor.store(true, Ordering::Relaxed);
+        }
         error
     }
 
@@ -185,7 +199,7 @@ impl DataDir {
     /// Records that `fd` is about to be closed.
     pub(super) fn closing(&self, fd: &OwnedFd) {
         if let Ok(stat) = fs::fstat(fd) {
-            self.expected.closed(inode_of(&stat));
+            self.expected.closed(fd, inode_of(&stat));
         }
     }
 
@@ -397,7 +411,7 @@ fn bytes_of(stat: &fs::Stat) -> io::Result<u64> {
 fn open_error(errno: Errno, mode: OpenMode) -> io::Error {
     let why = match errno {
         Errno::MFILE => {
-            "the process reached its open file limit, and every log file needs a descriptor: \
+            "the process reached its open file limit, and every open log file needs a descriptor: \
              raise the limit (`ulimit -n`, or LimitNOFILE= in systemd)"
         }
         Errno::NFILE => "the system-wide open file limit is reached: raise the sysctl fs.file-max",

@@ -25,6 +25,8 @@ pub(super) struct LogFiles {
     count: AtomicU64,
     /// The descriptors that log files must not take, or 0 for the default.
     left: AtomicU64,
+    /// See [`crate::Options::open_slots_max`].
+    open_max: AtomicU64,
 }
 
 impl LogFiles {
@@ -32,9 +34,18 @@ impl LogFiles {
         self.left.store(descriptors, Ordering::Relaxed);
     }
 
+    pub(super) fn set_open_max(&self, count: usize) {
+        self.open_max.store(count as u64, Ordering::Relaxed);
+    }
+
     /// Records that the directory has `count` log files, and returns how many it may have.
     pub(super) fn count_max(&self, count: u64) -> u64 {
-        let others = self.record(count + DIRECTORY_DESCRIPTORS);
+        let open_max = self.open_max.load(Ordering::Relaxed);
+        let is_bounded = (1..=count).contains(&open_max);
+        let others = self.record(if is_bounded { open_max } else { count } + DIRECTORY_DESCRIPTORS);
+        if is_bounded {
+            return u64::MAX;
+        }
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let left = match self.left.load(Ordering::Relaxed) {
             0 => (limit / 8).max(LEFT_DEFAULT_MIN).min(limit / 2),

@@ -8,10 +8,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use rustix::fs::{self, Stat};
+use rustix::fs::{self, AtFlags, Stat, StatxFlags};
 use rustix::io::Errno;
 
 use crate::format::{CHECKPOINT_DIR, META_PATH, SLOT_DIR, TAIL_PATH};
@@ -24,6 +25,17 @@ pub(super) fn inode_of(stat: &Stat) -> Inode {
     (stat.st_dev, stat.st_ino)
 }
 
+/// The creation time of a file, in seconds and nanoseconds.
+type Birth = (i64, u32);
+
+/// Returns when `path` below `dir` was created, if the file system knows. An empty path means `dir`.
+fn birth_of(dir: impl AsFd, path: &Path) -> Option<Birth> {
+    let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
+    let stat = fs::statx(dir, path, flags, StatxFlags::BTIME).ok()?;
+    let is_known = stat.stx_mask & StatxFlags::BTIME.bits() != 0;
+    is_known.then_some((stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec))
+}
+
 /// The record of one data directory, by relative path.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedFiles(Mutex<BTreeMap<String, Expected>>);
@@ -31,19 +43,41 @@ pub(super) struct ExpectedFiles(Mutex<BTreeMap<String, Expected>>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Expected {
     /// `None` if only the name is checked: the file system's inode numbers may change, or the file
-    /// is closed, after which some file systems assign a new number.
+    /// is closed and is not a log file.
     inode: Option<Inode>,
+    /// Set while a log file is closed, because a replacement can then get the same inode number.
+    birth: Option<Birth>,
     is_changing: bool,
 }
 
+impl Expected {
+    /// Whether `path` below `dir`, which has `inode`, is the expected file.
+    fn matches(&self, inode: Inode, dir: impl AsFd, path: &Path) -> bool {
+        self.inode.is_none_or(|it| it == inode)
+            && self.birth.is_none_or(|birth| birth_of(dir, path).is_none_or(|it| it == birth))
+    }
+}
+
 impl ExpectedFiles {
-    pub(super) fn opened(&self, path: &str, inode: Option<Inode>) {
-        self.0.lock().insert(path.to_owned(), Expected { inode, is_changing: false });
+    /// Records that `path` is open as `fd`. Fails if a closed log file has been replaced.
+    pub(super) fn opened(&self, path: &str, fd: &OwnedFd, inode: Option<Inode>) -> io::Result<()> {
+        let earlier = self.0.lock().get(path).copied().filter(|_| is_slot(path));
+        if earlier.zip(inode).is_some_and(|(it, inode)| !it.matches(inode, fd, Path::new(""))) {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the file has been replaced"));
+        }
+        self.0.lock().insert(path.to_owned(), Expected { inode, birth: None, is_changing: false });
+        Ok(())
     }
 
-    pub(super) fn closed(&self, inode: Inode) {
-        for expected in self.0.lock().values_mut().filter(|it| it.inode == Some(inode)) {
-            expected.inode = None;
+    /// Records that `fd`, which has `inode`, is about to be closed.
+    pub(super) fn closed(&self, fd: &OwnedFd, inode: Inode) {
+        let birth = birth_of(fd, Path::new(""));
+        for (path, expected) in self.0.lock().iter_mut().filter(|(_, it)| it.inode == Some(inode)) {
+            if is_slot(path) {
+                expected.birth = birth;
+            } else {
+                expected.inode = None;
+            }
         }
     }
 
@@ -63,8 +97,8 @@ impl ExpectedFiles {
 
     pub(super) fn renamed(&self, from: &str, to: &str) {
         let mut files = self.0.lock();
-        let inode = files.remove(from).and_then(|expected| expected.inode);
-        files.insert(to.to_owned(), Expected { inode, is_changing: false });
+        let (inode, birth) = files.remove(from).map_or_default(|it| (it.inode, it.birth));
+        files.insert(to.to_owned(), Expected { inode, birth, is_changing: false });
     }
 
     pub(super) fn removed(&self, path: &str) {
@@ -95,7 +129,7 @@ impl ExpectedFiles {
             if is_needed(&path) && !expected.is_changing {
                 let full = root.join(&path);
                 let is_found = match fs::lstat(&full) {
-                    Ok(stat) => expected.inode.is_none_or(|inode| inode == inode_of(&stat)),
+                    Ok(stat) => expected.matches(inode_of(&stat), fs::CWD, &full),
                     Err(Errno::NOENT | Errno::NOTDIR) => false,
                     Err(errno) => {
                         unchecked = Some(errno);
@@ -119,7 +153,7 @@ impl ExpectedFiles {
     }
 }
 
-fn is_slot(path: &str) -> bool {
+pub(super) fn is_slot(path: &str) -> bool {
     let Some((SLOT_DIR, name)) = path.split_once('/') else { return false };
     matches!(slot_number(name), Some((_, SlotName::Slot)))
 }

@@ -16,6 +16,8 @@ pub struct Health {
     pub is_missing_files: bool,
     /// Whether the space for overwrites is running out, which counts as a full disk.
     pub is_low_for_overwrites: bool,
+    /// Whether a write to a log file waits until the process has a free descriptor.
+    pub awaits_descriptor: bool,
     /// What the last attempt to create a file lacked, if that was not disk space.
     pub shortage: Option<Shortage>,
 }

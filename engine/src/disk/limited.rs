@@ -86,7 +86,7 @@ impl<D: Disk> Limited<D> {
 
 /// Whether an operation modifies the directory, and no thread blocks on it. The operations of
 /// [`Class::Commit`] other than log writes are blocking ones.
-fn can_suspend(class: Class, op: &Op) -> bool {
+pub(super) fn can_suspend(class: Class, op: &Op) -> bool {
     let is_frame = matches!(op, Op::Write { buf: WriteBuf::Frame(_), .. });
     let is_background = class != Class::Commit && !matches!(op, Op::Read { .. });
     (is_frame || is_background) && !mutant::is(Mutant::MissingFilesIgnored)

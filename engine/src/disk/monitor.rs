@@ -57,6 +57,7 @@ pub struct Monitor {
 
 impl Monitor {
     pub(super) fn new(dir: &Arc<DataDir>, options: &Options) -> Monitor {
+        dir.log_files.set_open_max(options.open_slots_max);
         Monitor {
             dir: Arc::downgrade(dir),
             slot_bytes: options.slot_bytes,
@@ -75,6 +76,7 @@ impl Monitor {
     /// Requires: the engine has been opened.
     pub fn check(&mut self, notify: &mut dyn FnMut(Notice)) -> Option<Duration> {
         let dir = self.dir.upgrade()?;
+        dir.end_descriptor_backoff();
         let count = dir.expected.slots_count();
         let checked = self.check_files(&dir, notify).and_then(|()| self.adjust_reserve(&dir));
         let was_failing = std::mem::replace(&mut self.is_failing, checked.is_err());

@@ -333,7 +333,7 @@ impl<D: Disk> Engine<D> {
     /// Whether the engine is still moving space between slots and checkpoints.
     pub(crate) fn is_moving_space(&self) -> bool {
         self.is_reserving()
-            || self.log.awaits_release()
+            || self.log.awaits_release() && !self.health().awaits_descriptor
             || self.first_slot.is_refused() && self.first_slot.is_busy()
             || self.slots.is_returning()
             || self.has_surplus()

@@ -327,7 +327,12 @@ impl Harness {
         *self.history.lock() = History { expected: expected.clone(), points: Vec::new() };
         let (device, history) = (self.device.clone(), Arc::clone(&self.history));
         let disk = RecordingDisk { disk: device.handle(), device: device.clone(), history };
-        let options = crate::Options { seed: [1, self.stamps], ..self.options.for_engine() };
+        // Almost every operation on another log file has to open it again.
+        let options = crate::Options {
+            seed: [1, self.stamps],
+            open_slots_max: 2,
+            ..self.options.for_engine()
+        };
         let opened = crate::open(disk, Path::new(DIR), options, IDENTITY).expect("a log opens");
         let log =
             SharedLog::new(opened.engine, &self.options, None, Box::new(move || device.now_us()));

@@ -247,7 +247,9 @@ impl<D: Disk> SharedLog<D> {
         let version = state.engine.marks_version();
         self.driver.run_until(state, Claim::LogWrite, |state| {
             let is_durable = state.engine.are_marks_durable(version);
-            is_durable.then_some(Ok(())).or_else(|| state.missing_files().map(Err))
+            // Writes are acknowledged in order, so the marks wait for a frame without a descriptor.
+            let stalled = || state.engine.health().awaits_descriptor.then(|| state.full());
+            is_durable.then_some(Ok(())).or_else(|| state.missing_files().or_else(stalled).map(Err))
         })?
     }
 

@@ -78,6 +78,7 @@ impl Options {
             slots_to_free: 1,
             slots_to_keep: 1,
             starts_small: true,
+            open_slots_max: 16,
             // No value is stored outside the log.
             clean_below_percent: 0,
             cache_bytes_max: 0,

@@ -1,16 +1,127 @@
 //! Tests logs at the limit on open files. That limit belongs to the process, so each test runs
 //! in a child.
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::Path;
 
 use engine::Wal;
-use engine::wal::{Backend, Error};
-use rustix::process::{Resource, Rlimit, setrlimit};
+use engine::wal::{Backend, Error, Options};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::wal_support::{isolated, small};
+use crate::wal_support::{drain, isolated, log_files, on_backends, small};
 
 fn limit_descriptors(count: u64) {
-    setrlimit(Resource::Nofile, Rlimit { current: Some(count), maximum: Some(count) }).unwrap();
+    let limit = Rlimit { current: Some(count), ..getrlimit(Resource::Nofile) };
+    setrlimit(Resource::Nofile, limit).unwrap();
+}
+
+/// Three of these payloads fill a file of [`tiny`].
+fn payload(index: u64) -> Vec<u8> {
+    index.to_le_bytes().repeat(2_000)
+}
+
+fn tiny(mut options: Options) -> Options {
+    options.slot_bytes = 64 << 10;
+    options
+}
+
+fn write(wal: &Wal) -> Result<(), Error> {
+    wal.append(payload(wal.last_index() + 1)).and_then(|_| wal.sync())
+}
+
+/// Creates a log of at least `files` files, and opens it again.
+fn with_files(dir: &Path, options: &Options, files: u64) -> Wal {
+    let wal = Wal::open_with(dir, options).unwrap();
+    (0..3 * files).for_each(|_| write(&wal).unwrap());
+    wal.close().unwrap();
+    assert!(log_files(dir).len() as u64 >= files);
+    Wal::open_with(dir, options).unwrap()
+}
+
+fn assert_payloads(entries: engine::wal::Entries<'_>, last: u64) {
+    assert!(entries.map(|it| it.unwrap().payload).eq((1..=last).map(payload)));
+}
+
+/// Regression: a log needed a descriptor for each file, so it could be neither read nor trimmed.
+#[test]
+fn log_with_more_files_than_descriptors_is_written_read_and_trimmed() {
+    isolated(|| {
+        limit_descriptors(48);
+        on_backends(|dir, options| {
+            let options = tiny(options);
+            assert_payloads(with_files(dir, &options, 140).entries(..), 420);
+            assert_payloads(Wal::open_read_only(dir, &options).unwrap().entries(..), 420);
+            let wal = Wal::open_with(dir, &options).unwrap();
+            std::thread::scope(|scope| {
+                for first in 1..=40 {
+                    let (wal, indices) = (&wal, (first..=420).step_by(40));
+                    scope.spawn(move || {
+                        indices
+                            .for_each(|index| assert!(wal.read(index).unwrap() == payload(index)));
+                    });
+                }
+            });
+            drain(&wal, 0);
+            assert!(log_files(dir).len() < 10);
+            write(&wal).unwrap();
+        });
+    });
+}
+
+#[test]
+fn log_reuses_its_own_descriptors_while_the_application_has_all_others() {
+    isolated(|| {
+        limit_descriptors(64);
+        on_backends(|dir, options| {
+            let wal = with_files(dir, &tiny(options), 40);
+            wal.trim().unwrap();
+            let burst: Vec<File> = std::iter::from_fn(|| File::open(dir).ok()).collect();
+            assert_payloads(wal.entries(..), 120);
+            (0..3).for_each(|_| write(&wal).unwrap());
+            drop(burst);
+        });
+    });
+}
+
+/// A limit of 0 has the effect of an application that takes each descriptor that the log closes.
+#[test]
+fn log_without_any_descriptor_names_the_shortage_and_continues_after_it() {
+    isolated(|| {
+        on_backends(|dir, options| {
+            let wal = with_files(dir, &tiny(options), 40);
+            write(&wal).unwrap();
+            limit_descriptors(0);
+            let read = (1..=120).find_map(|index| wal.read(index).err()).unwrap();
+            let written = (0..100).find_map(|_| write(&wal).err()).unwrap();
+            assert!(matches!(wal.set_metadata("vote"), Ok(()) | Err(Error::Full)));
+            limit_descriptors(128);
+            assert!(matches!((&read, &written), (Error::Io { .. }, Error::Full)), "{read:?}");
+            for error in [read, written] {
+                assert!(error.to_string().contains("ulimit -n"), "{error}");
+            }
+            kit::wait::until("the log continues", || write(&wal).is_ok());
+            assert_payloads(wal.entries(..), wal.last_index());
+        });
+    });
+}
+
+/// The new file is likely to get the inode number of the deleted one.
+#[test]
+fn replacement_of_a_closed_file_is_detected() {
+    on_backends(|dir, options| {
+        let wal = with_files(dir, &tiny(options), 40);
+        let first = &log_files(dir)[0];
+        let is_first = |fd: fs::DirEntry| fs::read_link(fd.path()).is_ok_and(|it| it == *first);
+        (4..=120).for_each(|index| drop(wal.read(index).unwrap()));
+        assert!(!fs::read_dir("/proc/self/fd").unwrap().flatten().any(is_first));
+        let bytes = fs::read(first).unwrap();
+        fs::remove_file(first).and_then(|()| fs::write(first, bytes)).unwrap();
+        let error = kit::wait::until_some("the log notices", || wal.trim().err());
+        let is_missing =
+            matches!(&error, Error::Io { source, .. } if source.kind() == ErrorKind::NotFound);
+        assert!(is_missing, "{error:?}");
+    });
 }
 
 /// Appends until the log fails, and returns the error.
@@ -50,10 +161,14 @@ fn fill_two_logs() {
     limit_descriptors(128);
     let options = small(Backend::Auto);
     let dirs = [kit::scratch::dir(), kit::scratch::dir()];
+    // These logs take so much of the share that the other two cannot open all the files they may.
+    let others = kit::scratch::dir();
+    let open = |name| Wal::open_with(others.path().join(name), &options).unwrap();
+    let _others = ["a", "b", "c", "d"].map(open);
     let logs = dirs.each_ref().map(|dir| Wal::open_with(dir.path(), &options).unwrap());
     // Each log needs a few files to recover from being full.
     for wal in &logs {
-        for _ in 0..100 {
+        for _ in 0..40 {
             wal.append(vec![7; 100_000]).unwrap();
         }
         wal.sync().unwrap();

@@ -140,7 +140,7 @@ fn shared_blocks_are_counted_in_the_log_files_that_remain() {
     let opened = Arc::new(DataDir::open(dir.path(), PageCache::Use).unwrap());
     for slot in [1, 3, 4] {
         File::create(dir.path().join(slot_path(slot))).unwrap();
-        opened.expected.opened(&slot_path(slot), None);
+        opened.expected.opened(&slot_path(slot), &opened.root, None).unwrap();
     }
     opened.expected.begin_change(&slot_path(3));
     fs::remove_file(dir.path().join(slot_path(3))).unwrap();
