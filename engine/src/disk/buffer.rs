@@ -82,6 +82,11 @@ enum Memory {
 }
 
 impl Frame {
+    /// Turns all of a filled buffer into a frame.
+    pub(crate) fn owning(buf: AlignedBuf) -> Arc<Frame> {
+        Arc::new(Frame(Memory::Own { bytes: buf.len(), buf }))
+    }
+
     /// Wraps a frame that was encoded in the segment cache.
     pub(crate) fn cached(bytes: Bytes) -> Arc<Frame> {
         assert!(bytes.as_ptr().addr().is_multiple_of(BLOCK_BYTES));

@@ -449,7 +449,7 @@ impl Log {
         let open = version.as_ref().filter(|version| version.header.kind == FrameKind::Data);
         let open_last = open.map(|version| version.header.last.index);
         let tail = self.tail.as_mut().expect("the log has a tail file");
-        let built = tail.write(self.writer.tag(), self.durable_seq, version, self.writer.pool());
+        let built = tail.write(self.writer.tag(), self.durable_seq, version);
         self.track_in_flight(Target::Tail { open_last }, write, now_us);
         LogWrite::Tail(built)
     }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::buffer::{Frame, FramePool};
+use crate::buffer::{AlignedBuf, Frame};
 use crate::disk::FileId;
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::LogTag;
@@ -108,7 +108,6 @@ impl TailWriter {
         tag: LogTag,
         durable_seq: u64,
         frame: Option<FrameVersion>,
-        pool: &FramePool,
     ) -> TailWrite {
         assert!(self.durable_version == self.written.version);
         let is_needed = |frame: &FrameVersion| {
@@ -117,11 +116,10 @@ impl TailWriter {
         let frame = frame.or_else(|| self.written.frame.take().filter(is_needed));
         let (version, marks) = (self.written.version + 1, self.marks.clone());
         self.written = TailRecord { version, durable_seq, marks, frame };
-        let bytes = self.written.bytes();
-        let mut buf = pool.take(bytes);
+        let mut buf = AlignedBuf::zeroed(self.written.bytes());
         self.written.encode_into(tag, buf.as_mut_slice());
         let (file, offset) = (self.file, self.written.offset());
-        TailWrite { file, offset, record: pool.freeze(buf, bytes) }
+        TailWrite { file, offset, record: Frame::owning(buf) }
     }
 
     /// Records that the write in flight is durable.

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::buffer::{AlignedBuf, Frame, FramePool};
+use crate::buffer::{AlignedBuf, Frame};
 use crate::codec::crc;
 use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
 use crate::segment::commit_mark;
@@ -66,13 +66,7 @@ impl OpenFrame {
 
     /// Encodes the current version, with a commit mark for `committed`. Sets the fields of `header`
     /// that describe the records.
-    pub(crate) fn encode(
-        &self,
-        tag: LogTag,
-        header: FrameHeader,
-        committed: u64,
-        pool: &FramePool,
-    ) -> FrameVersion {
+    pub(crate) fn encode(&self, tag: LogTag, header: FrameHeader, committed: u64) -> FrameVersion {
         let table = &self.block[FRAME_HEADER_BYTES..self.table_end];
         let header = FrameHeader {
             body_bytes: u32::try_from(BODY_BYTES_MAX - self.room()).expect("at most a block"),
@@ -81,11 +75,12 @@ impl OpenFrame {
             is_packed: !table.is_empty(),
             ..header
         };
-        let mut buf = pool.take(BLOCK_BYTES);
+        // In a pool, the last version would keep the memory of all earlier ones while it is cached.
+        let mut buf = AlignedBuf::zeroed(BLOCK_BYTES);
         buf.as_mut_slice().copy_from_slice(&self.block);
         let crc = header.encode_into(tag, buf.as_mut_slice());
         commit_mark::encode(tag, &header, crc, committed, buf.as_mut_slice());
-        FrameVersion { header, crc, block: pool.freeze(buf, BLOCK_BYTES) }
+        FrameVersion { header, crc, block: Frame::owning(buf) }
     }
 }
 
@@ -105,7 +100,7 @@ impl FrameVersion {
         let mut buf = AlignedBuf::zeroed(BLOCK_BYTES);
         buf.as_mut_slice()[..head_end].copy_from_slice(head);
         buf.as_mut_slice()[payloads_start..].copy_from_slice(payloads);
-        Some(FrameVersion { header, crc, block: FramePool::default().freeze(buf, BLOCK_BYTES) })
+        Some(FrameVersion { header, crc, block: Frame::owning(buf) })
     }
 
     /// Returns the bytes up to the end of the commit mark, and the payloads. All others are zero.

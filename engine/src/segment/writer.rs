@@ -239,17 +239,13 @@ impl SegmentWriter {
         }
     }
 
-    pub(crate) fn pool(&self) -> &FramePool {
-        &self.pool
-    }
-
     /// Encodes a version of the next frame for the tail file, and makes its records readable.
     ///
     /// Requires: a segment is open, has its first frame, and has a free block.
     pub(crate) fn encode_version(&self, content: FrameContent, frame: &OpenFrame) -> FrameVersion {
         assert!(self.open.is_some_and(|open| open.header.is_none()) && self.bytes_left() > 0);
         let header = self.frame_header(self.next_extent(0), content);
-        let version = frame.encode(self.tag, header, content.committed, &self.pool);
+        let version = frame.encode(self.tag, header, content.committed);
         self.tail.write().push_written(version.header, &version.block, 0);
         version
     }

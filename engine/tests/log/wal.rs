@@ -9,8 +9,8 @@ use engine::wal::{Backend, Error};
 use engine::{Identity, Wal};
 
 use crate::wal_support::{
-    append_upto, checked_indices, child_dir, corrupt, encrypted, kill_child_after, on_backends,
-    payload, small, tell_parent,
+    append_upto, checked_indices, child_dir, corrupt, encrypted, isolated, kill_child_after,
+    on_backends, on_default_backend, payload, small, tell_parent,
 };
 
 #[test]
@@ -331,4 +331,24 @@ fn crash_images_keep_synced_entries_and_checkpoints() {
     assert!(counters.trimmed > images / 10 && counters.read_only > images / 2, "{counters:?}");
     let outcomes = [counters.in_truncation, counters.in_reset, counters.in_metadata];
     assert!(outcomes.as_flattened().iter().all(|count| *count > 0), "{counters:?}");
+}
+
+/// Regression: each cached frame kept the memory of all its earlier versions, 8 KiB for each sync.
+#[test]
+fn small_syncs_keep_little_memory() {
+    let resident_bytes = || {
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let value = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        value.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
+    };
+    isolated(|| {
+        on_default_backend(|dir, options| {
+            let (wal, before) = (Wal::open_with(dir, &options).unwrap(), resident_bytes());
+            for _ in 0..3_000 {
+                wal.append("entry").and_then(|_| wal.sync()).unwrap();
+            }
+            let grown = resident_bytes().saturating_sub(before);
+            assert!(grown < 12 << 20, "{grown} bytes");
+        });
+    });
 }
