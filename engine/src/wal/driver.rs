@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Error;
-use super::commit::{GroupCommit, Pause};
+use super::commit::{GroupCommit, Leader, Pause};
 use super::durable::{Durable, Role, Waiters};
 use super::process::Process;
 use super::wakers::Wakers;
@@ -48,6 +48,15 @@ pub(super) struct Driver<D: Disk> {
     refusal: Mutex<Option<Error>>,
     /// Whether `refusal` is set.
     is_refusing: AtomicBool,
+}
+
+/// Whether a turn advances the background jobs, such as allocations and checkpoints.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Jobs {
+    All,
+    /// See [`Engine::turn_foreground`]. The background thread advances the other jobs soon after
+    /// every write.
+    Due,
 }
 
 pub(super) type Guard<'a, D> = MutexGuard<'a, State<D>>;
@@ -88,6 +97,11 @@ impl<D: Disk> State<D> {
         let write = self.next_write();
         self.engine.append_runs(write, runs);
         write
+    }
+
+    /// Returns the result of the write with the number `write`, once that is known.
+    fn result_of(&self, write: u64) -> Option<Result<(), Error>> {
+        if self.durable_write >= write { Some(Ok(())) } else { self.obstacle().map(Err) }
     }
 
     /// Returns why the queued writes cannot become durable now.
@@ -218,9 +232,14 @@ impl<D: Disk> Driver<D> {
 
     /// Waits until the write with the number `write` is durable.
     pub(super) fn await_write(&self, state: &mut Guard<'_, D>, write: u64) -> Result<(), Error> {
-        self.run_until(state, Claim::LogWrite, |state| {
-            if state.durable_write >= write { Some(Ok(())) } else { state.obstacle().map(Err) }
-        })?
+        self.run_until(state, Claim::LogWrite, |state| state.result_of(write))?
+    }
+
+    /// Writes the entries of a flush, and waits until they are durable.
+    pub(super) fn write(&self, leader: &Leader<'_>) -> Result<(), Error> {
+        let state = &mut self.lock();
+        let write = state.append(leader.take());
+        self.run(state, Claim::LogWrite, Jobs::Due, |state| state.result_of(write))?
     }
 
     /// Turns the engine until `outcome` returns a value, or the engine stops. Until then, this
@@ -229,14 +248,24 @@ impl<D: Disk> Driver<D> {
         &self,
         state: &mut Guard<'_, D>,
         claim: Claim,
+        outcome: impl FnMut(&mut State<D>) -> Option<T>,
+    ) -> Result<T, Error> {
+        self.run(state, claim, Jobs::All, outcome)
+    }
+
+    fn run<T>(
+        &self,
+        state: &mut Guard<'_, D>,
+        claim: Claim,
+        jobs: Jobs,
         mut outcome: impl FnMut(&mut State<D>) -> Option<T>,
     ) -> Result<T, Error> {
         self.check_process()?;
         loop {
             let claimed = if let Some(relay) = &self.relay {
-                relay.claiming(claim, || self.turn(state)).map(|call| (relay, call))
+                relay.claiming(claim, || self.turn_with(state, jobs)).map(|call| (relay, call))
             } else {
-                self.turn(state);
+                self.turn_with(state, jobs);
                 None
             };
             let result = state.failure.clone().map(Err).or_else(|| outcome(state).map(Ok));
@@ -296,7 +325,11 @@ impl<D: Disk> Driver<D> {
 
     /// Turns the engine once. Unless the caller claims an operation, the backend runs it.
     pub(super) fn turn(&self, state: &mut State<D>) {
-        self.handle_events(state);
+        self.turn_with(state, Jobs::All);
+    }
+
+    fn turn_with(&self, state: &mut State<D>, jobs: Jobs) {
+        self.handle_events(state, jobs);
         // Take entries only if the engine can write them at once. Otherwise they would pile up in
         // the engine, and escape the size limit of the commit queue.
         if state.failure.is_none()
@@ -304,7 +337,7 @@ impl<D: Disk> Driver<D> {
             && let Some(runs) = self.commit.take_requested(state.engine.in_flight())
         {
             state.append(runs);
-            self.handle_events(state);
+            self.handle_events(state, jobs);
         }
         self.publish_refusal(state);
         self.turned.notify_all();
@@ -316,12 +349,16 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    fn handle_events(&self, state: &mut State<D>) {
+    fn handle_events(&self, state: &mut State<D>, jobs: Jobs) {
         let State { engine, events, reads, checkpoint_end, durable_write, failure, .. } = state;
         if failure.is_some() {
             return;
         }
-        *failure = engine.turn((self.clock)(), events).err().map(Error::from);
+        let turned = match jobs {
+            Jobs::All => engine.turn((self.clock)(), events),
+            Jobs::Due => engine.turn_foreground((self.clock)(), events),
+        };
+        *failure = turned.err().map(Error::from);
         for event in events.drain(..) {
             match event {
                 Event::Durable { write } => *durable_write = write,

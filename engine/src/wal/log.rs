@@ -133,11 +133,7 @@ impl<D: Disk> SharedLog<D> {
         if index <= self.driver.durable() {
             return Ok(());
         }
-        let flushed = self.driver.commit.flush(index, |leader| {
-            let mut state = self.driver.lock();
-            let write = state.append(leader.take());
-            self.driver.await_write(&mut state, write)
-        });
+        let flushed = self.driver.commit.flush(index, |leader| self.driver.write(leader));
         // A flush can fail after it has made this thread's entries durable.
         if index <= self.driver.durable() { Ok(()) } else { flushed }
     }
