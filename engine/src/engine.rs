@@ -160,11 +160,17 @@ impl<D: Disk> Engine<D> {
             ..
         } = parts;
         let needs = space::needs(&log, &values, &retained);
-        needs.writers.union(&needs.checkpoints).for_each(|slot| slots.take(*slot, 0));
+        for slot in needs.writers.union(&needs.checkpoints) {
+            // A read-only log can have a segment whose file is missing.
+            if slots.exists(*slot) || !is_read_only {
+                slots.take(*slot, 0);
+            }
+        }
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let mut warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
+        let mut warming =
+            Warming::new(reader.shared_segments(), log.options(), log.open_segment().copied());
         for (slot, copy) in copies {
             warming.adopt(slot, copy);
         }

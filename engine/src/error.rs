@@ -400,6 +400,16 @@ pub enum ReadError {
     },
 }
 
+impl ReadError {
+    /// Returns the first corrupt frame, if corruption of the log has caused the error.
+    pub(crate) fn damage(&self) -> Option<&Damage> {
+        if let ReadError::Faulty(range) = self {
+            return Some(&range.hole.damage);
+        }
+        if let ReadError::Damaged(damage) = self { Some(damage) } else { None }
+    }
+}
+
 /// Why a checkpoint could not begin or complete.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]

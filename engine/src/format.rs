@@ -39,6 +39,9 @@ pub const NUMBER_MAX: u64 = u64::MAX / 4;
 /// real entry has this term.
 pub const TERM_UNKNOWN: u64 = u64::MAX;
 
+/// The term of every entry of a [`crate::Wal`]. Only Raft needs more than one.
+pub const WAL_TERM: u64 = 1;
+
 /// The magic number at the start of `META`.
 pub const META_MAGIC: [u8; 8] = *b"HFMETA\0\x01";
 /// The size of the fixed part of `META`, which the application data follows.
@@ -51,6 +54,8 @@ pub const SEGMENT_MAGIC: [u8; 8] = *b"HFSEG\0\0\x01";
 /// The size of the header at the start of each log file in use (a segment): one block. The first
 /// log write follows the header.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
+/// The size of the fields of a segment header from its log ID on, and so of a copy of the header.
+pub const SEGMENT_FIELDS_BYTES: usize = 184;
 /// The segment header's `kind` for a segment of the Raft log. The frames of all log segments form
 /// one checksum chain.
 pub const SEGMENT_KIND_LOG: u8 = 1;
@@ -87,11 +92,11 @@ pub const FRAME_FLAG_PACKED: u8 = 2;
 /// The magic number at the start of a record in the tail file.
 pub const TAIL_MAGIC: [u8; 4] = *b"HFTL";
 /// The size of the header of a record in the tail file.
-pub const TAIL_HEADER_BYTES: usize = 64;
+pub const TAIL_HEADER_BYTES: usize = 56 + SEGMENT_FIELDS_BYTES;
 /// The number of records in the tail file, which are overwritten in rotation.
 pub const TAIL_PLACES: u64 = 3;
 /// The space for one record in the tail file.
-pub const TAIL_PLACE_BYTES: usize = 2 * BLOCK_BYTES;
+pub const TAIL_PLACE_BYTES: usize = 3 * BLOCK_BYTES;
 /// The size of the tail file.
 pub const TAIL_BYTES: usize = 3 * TAIL_PLACE_BYTES;
 /// The maximum size of the metadata of a [`crate::Wal`].

@@ -48,7 +48,13 @@ fn segment_header() -> SegmentHeader {
         slot_bytes: SLOT_BYTES,
         epoch: 2,
         first_seq: 41,
-        before: ValidEnd { number: 6, end: 0x9000, last_seq: 40, last_crc: PREV.crc },
+        before: ValidEnd {
+            number: 6,
+            end: 0x9000,
+            last_seq: 40,
+            last_crc: PREV.crc,
+            truncated: None,
+        },
         prev: PREV,
         hard_state: HardState { term: 3, vote: 2 },
         log_start: Position { index: 5, term: 1 },
@@ -142,7 +148,7 @@ fn dump(bytes: &[u8]) -> String {
 #[test]
 fn segment_header_matches_golden_bytes() {
     let mut block = vec![0xFF; SEGMENT_HEADER_BYTES];
-    segment_header().encode_into(&mut block);
+    segment_header().encode_into(None, &mut block);
     check("segment-header.bin", &block);
     let head = SegmentHeader::classify(&block, LOG_ID, 3, SLOT_BYTES);
     assert_eq!(head, FirstBlock::Segment(segment_header()));
@@ -451,7 +457,7 @@ fn documented_meta_layout_matches_code() {
 #[test]
 fn documented_segment_header_layout_matches_code() {
     let mut block = vec![0xFF; SEGMENT_HEADER_BYTES];
-    segment_header().encode_into(&mut block);
+    segment_header().encode_into(None, &mut block);
     let fields = [
         ("log_id", LOG_ID),
         ("slot", 3),

@@ -181,14 +181,13 @@ impl Log {
     pub(crate) fn new(log_id: u128, options: Options, recovered: RecoveredLog) -> Log {
         let RecoveredLog { hard_state, index, mut chain, last_seq, prev, number, epoch, .. } =
             recovered;
-        let RecoveredLog { watermark_seq, data_seq, committed, salt, .. } = recovered;
+        let RecoveredLog { watermark_seq, data_seq, committed, is_resumable, .. } = recovered;
         // If recovery reset the log to an installed snapshot, the log itself does not record that
         // yet. In that case, queue a write of the current hard state, so that a new segment header
         // soon records the reset.
         let reset = recovered.was_reset.then_some(Queued::HardState(hard_state));
         let recent = Arc::new(RwLock::new(RecentFrames::new(options.tail_bytes_max)));
-        let open = salt
-            .map(|salt| (chain.pop_back().expect("the log continues in its newest segment"), salt));
+        let open = chain.pop_back_if(|_| is_resumable);
         let (kind, shared) = (SegmentKind::Log, Arc::clone(&recent));
         let writer = SegmentWriter::new(kind, log_id, options.slot_bytes, epoch + 1, shared);
         let writer = writer.resume(last_seq, prev, open);
@@ -379,7 +378,7 @@ impl Log {
 
     /// Returns whether the frames in the log's segments take at least `bytes`.
     pub(crate) fn holds(&self, bytes: u64) -> bool {
-        let segments = self.writer.segment().into_iter().chain(self.chain.iter().rev().copied());
+        let segments = self.writer.segment().into_iter().chain(self.chain.iter().rev());
         let mut held = 0;
         segments.into_iter().any(|segment| {
             held += segment.end;
@@ -428,6 +427,11 @@ impl Log {
         self.in_flight.is_empty() && !self.queue.is_empty() && !self.has_room(needed)
     }
 
+    /// Whether a truncation could be written now, in the open segment or in a `ready_slot`.
+    pub(crate) fn can_truncate(&self, last: u64, has_ready_slot: bool) -> bool {
+        last >= self.index.last().index || has_ready_slot || self.has_room(2 * BLOCK_BYTES)
+    }
+
     /// Returns whether the next frame must open a segment.
     pub(crate) fn needs_segment(&self) -> bool {
         !self.has_room(BLOCK_BYTES) || self.waits_for_slot()
@@ -441,7 +445,7 @@ impl Log {
     }
 
     /// Returns the segment that the log is writing, if any.
-    pub(crate) fn open_segment(&self) -> Option<Segment> {
+    pub(crate) fn open_segment(&self) -> Option<&Segment> {
         self.writer.segment()
     }
 

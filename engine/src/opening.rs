@@ -121,12 +121,14 @@ pub fn open_with<D: Disk>(
         Opening::unlock(&mut disk, dir_for_messages, loaded, options.keyring.as_deref())?;
     let dir = opening.dir.clone();
     opening.make_dirs()?;
+    opening.accepts_missing_slots = options.keeps_marks && meta.has_tail_file();
     let mut files = opening.slots(&meta)?;
     let tail = opening.tail(&meta)?;
     let checkpoints = opening.checkpoints(&meta, sink)?;
     opening.check_referenced_slots(&files, &checkpoints)?;
     let record = tail.as_ref().map(|found| &found.tail.record);
     let (mut log, copies) = opening.recover(&meta, &files, record, &checkpoints, &options)?;
+    opening.replace_missing_slots(&files, &log)?;
     let tail = tail.map(|found| opening.settle_tail(&meta, &files, &log, found)).transpose()?;
     log.restored = None;
     let newest = checkpoints.newest();
@@ -176,6 +178,7 @@ pub(crate) fn open_read_only<D: Disk>(
     }
     let options = Options { slot_bytes: meta.slot_bytes, ..options }.seeded();
     options.validate()?;
+    opening.accepts_missing_slots = options.keeps_marks && meta.has_tail_file();
     let (files, checkpoints) = if opening.is_unfinished(&meta)? {
         Default::default()
     } else {
@@ -187,7 +190,8 @@ pub(crate) fn open_read_only<D: Disk>(
     let corrupt = checkpoints.bad.iter().map(|(index, check)| (checkpoint_path(*index), *check));
     let report = Report { quarantined: corrupt.collect(), ..opening.report };
     let recovered = recovered(false, &log, checkpoints.newest(), report);
-    let slots = SlotTable::new(&files, opening.tombstones, &options);
+    let absent = opening.tombstones.into_iter().chain(opening.missing_slots).collect();
+    let slots = SlotTable::new(&files, absent, &options);
     let parts =
         assemble(meta, options, log, tail, slots, Retained::new(checkpoints.good, Vec::new()));
     Ok(Opened { engine: Engine::new(disk, dir, Parts { is_read_only: true, ..parts }), recovered })
@@ -250,6 +254,7 @@ fn recovered(
             bytes_deferred: log.index.deferred_runs().map(|run| run.end.end - run.offset).sum(),
             torn: log.torn,
             holes: log.holes.clone(),
+            lost_headers: log.lost_headers.clone(),
             was_reset: log.was_reset,
             lost_segment: log.lost_segment,
             ..report
@@ -268,6 +273,9 @@ struct Opening<'a> {
     /// Whether the preallocated file that reserves space for the next checkpoint exists.
     has_spare: bool,
     has_tail_file: bool,
+    /// Whether recovery decides about the slots that have neither a file nor a tombstone.
+    accepts_missing_slots: bool,
+    missing_slots: Vec<u32>,
     /// The replacement for a `META` that has only one intact copy, whose data key is not wrapped
     /// with the keyring's first key, or whose format version does not allow the tombstones.
     next_meta: Option<Meta>,
@@ -315,6 +323,8 @@ impl<'a> Opening<'a> {
             tombstones: BTreeSet::new(),
             has_spare: false,
             has_tail_file: false,
+            accepts_missing_slots: false,
+            missing_slots: Vec::new(),
             next_meta: None,
         }
     }
@@ -592,6 +602,17 @@ impl Opening<'_> {
             let end = copy.region().filled().end as u64;
             log.chain.iter().any(|segment| (segment.slot, segment.end) == (*slot, end))
         });
+        let newest = checkpoints
+            .bad
+            .iter()
+            .map(|(index, _)| *index)
+            .chain(infos.first().map(|it| it.at.index))
+            .max();
+        let marked = tail.map(|tail| tail.marks.checkpoint).filter(|it| *it > newest.unwrap_or(0));
+        self.report.missing.extend(marked.map(checkpoint_path));
+        // The newest slots leave no gap when they are missing.
+        let highest = log.chain.iter().map(|segment| segment.slot).max();
+        self.find_missing_slots(files, highest.map_or(0, |slot| slot + 1))?;
         let last = log.index.last().index;
         match checkpoints.bad.iter().find(|(index, _)| *index > last) {
             Some((index, check)) => Err(OpenError::CheckpointLost {

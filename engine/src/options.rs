@@ -25,8 +25,6 @@ pub enum OnDamage {
     /// which entries are affected. They count as present, but reading them fails until the caller
     /// repairs them. If the affected entries are not known exactly, reject the directory.
     HandUp,
-    /// Like [`OnDamage::HandUp`], but reject the directory if the log ends in a corrupt entry.
-    RefuseAtEnd,
 }
 
 /// Engine configuration. Only `slot_bytes` and `keyring` affect the on-disk format.

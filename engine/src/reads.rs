@@ -5,7 +5,7 @@
 //! - A slot with a read in flight is not reused.
 //! - A frame from the disk or the segment cache is checked against the index entry from when it was
 //!   requested: salt, address, sequence number and all checksums.
-//! - A corrupt payload fails only its own entry.
+//! - A corrupt payload fails only its own entry. In a [`crate::Wal`], so does a corrupt row.
 //! - Entries that recovery has deferred are indexed first. Corruption among them fails a read like
 //!   any other corruption.
 
@@ -28,7 +28,7 @@ use crate::disk::reopening::is_not_reopened;
 use crate::disk::{Class, Disk, Done, Op};
 use crate::error::ReadError;
 use crate::event::Event;
-use crate::format::CHECKPOINT_BLOCK_BODY_BYTES;
+use crate::format::{CHECKPOINT_BLOCK_BODY_BYTES, WAL_TERM};
 use crate::log::Log;
 use crate::log::index::{FrameRef, Stored};
 use crate::mutant::{self, Mutant};
@@ -41,6 +41,7 @@ use crate::types::{Entry, Location, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
 mod indexing;
+mod salvage;
 mod seek;
 
 /// The most that one step reads of the log or of a checkpoint's body. The frames of a segment are
@@ -82,6 +83,8 @@ enum Read {
     Seek(EntryRead, Box<Seek>),
     /// A part of the deferred frames that a request for entries has reached.
     Indexing(EntryRead, Box<Indexing>),
+    /// A corrupt frame, in which a request for entries looks for intact ones before it fails.
+    Salvage(EntryRead, FrameRef, Box<Damage>),
     Body(BodyRead),
     /// A disk read of one contiguous range, for the value request with this number.
     Values(u64, Span),
@@ -258,6 +261,9 @@ impl Reads {
                     }
                 }
             }
+            Read::Salvage(read, frame, damage) => {
+                self.complete_salvage(read, &frame, damage, result, context);
+            }
             Read::Values(number, span) => {
                 self.complete_values(number, &span, result.map(bytes_of), context);
             }
@@ -292,8 +298,7 @@ impl Reads {
         if read.generation == context.log.index().generation() {
             if let Err(error) = taken {
                 let result = read.finish(error);
-                context.events.push(Event::Entries { id: read.id, result });
-                return;
+                return self.deliver(read, result, context);
             }
         } else {
             read.restart(context.log);
@@ -375,15 +380,66 @@ impl Reads {
             Some(damage) => ReadError::Damaged(Box::new(damage)),
         };
         let result = read.finish(error);
+        self.deliver(read, result, context);
+    }
+
+    /// Ends `read` with `result`, unless its entry may be intact within a corrupt frame.
+    fn deliver(
+        &mut self,
+        read: EntryRead,
+        result: Result<Vec<Entry>, ReadError>,
+        context: &mut Context<'_>,
+    ) {
+        let index = context.log.index();
+        let damage = result.as_ref().err().and_then(ReadError::damage).filter(|damage| {
+            context.log.options().keeps_marks
+                && damage.check != Check::RecordChecksum
+                && context.slots.exists(damage.slot)
+                && read.first > index.start().index
+        });
+        let frame = damage.map(|damage| (index.frame_of(read.first), damage));
+        let Some((frame, damage)) = frame.filter(|(frame, damage)| frame.extent.seq == damage.seq)
+        else {
+            return context.events.push(Event::Entries { id: read.id, result });
+        };
+        let (file, offset) = (context.slots.file(frame.extent.slot), frame.extent.offset());
+        context.slots.begin_read(frame.extent.slot);
+        let read = Read::Salvage(read, frame, Box::new(damage.clone()));
+        let op = |buf| Op::Read { file, offset, buf };
+        self.submit(Class::CatchUp, read, context.disk, op, frame.extent.bytes.into());
+    }
+
+    fn complete_salvage(
+        &mut self,
+        mut read: EntryRead,
+        frame: &FrameRef,
+        mut damage: Box<Damage>,
+        result: io::Result<Done>,
+        context: &mut Context<'_>,
+    ) {
+        context.slots.end_read(frame.extent.slot);
+        let log = &*context.log;
+        if read.generation != log.index().generation() {
+            read.restart(log);
+            return self.resume(read, context);
+        }
+        let read_bytes = result.ok().map(bytes_of);
+        let bytes = read_bytes.as_ref().map_or_default(|(buf, count)| &buf.as_slice()[..*count]);
+        let records = salvage::intact_records(bytes, &frame.extent, WAL_TERM, log.tag());
+        let mut intact = records.iter().map(|record| record.at.index);
+        let end = intact.find(|index| *index > read.first).unwrap_or(u64::MAX).min(frame.last + 1);
+        damage.indices = Some((read.first, end - 1));
+        let taken =
+            read.take_records(&FrameRef { stored: Stored::Entries, ..*frame }, &records, bytes);
+        assert!(taken.is_ok(), "all records are intact");
+        let result = read.finish(ReadError::Damaged(damage));
         context.events.push(Event::Entries { id: read.id, result });
     }
 
     fn resume(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
         match read.progress(context.log, context.reader) {
             Progress::Wait => self.pending.push(read),
-            Progress::Done(result) => {
-                context.events.push(Event::Entries { id: read.id, result });
-            }
+            Progress::Done(result) => self.deliver(read, result, context),
             Progress::Index(run) => {
                 let seek = Seek::new(run, read.next(), read.seek_steps);
                 read.seek_steps += 1;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::damage::{Check, FaultyRange, Hole, HoleFate, TornTail};
-use crate::format::TAIL_PATH;
+use crate::format::{TAIL_PATH, slot_path};
 use crate::types::{CheckpointInfo, Entry, HardState, Position};
 
 /// The state recovered from a directory. All of it is durable.
@@ -60,6 +60,10 @@ pub struct Report {
     /// Set if a record of the tail file was corrupt; names the check that failed. Recovery used
     /// another record.
     pub tail_damage: Option<Check>,
+    /// The log files whose header was corrupt or missing. Recovery used a copy.
+    pub lost_headers: Vec<u32>,
+    /// The paths of the log files and of the newest checkpoint, if they are missing.
+    pub missing: Vec<String>,
     /// The corrupt checkpoints that recovery renamed and kept for inspection. Each item is the new
     /// path and the check that failed.
     pub quarantined: Vec<(String, Check)>,
@@ -79,6 +83,8 @@ impl Report {
             || !self.quarantined.is_empty()
             || self.meta_damage.is_some()
             || self.tail_damage.is_some()
+            || !self.lost_headers.is_empty()
+            || !self.missing.is_empty()
             || self.lost_segment.is_some()
     }
 }
@@ -111,6 +117,12 @@ impl fmt::Display for Report {
         }
         if let Some(check) = self.tail_damage {
             write!(f, "; a record of {TAIL_PATH} is corrupt ({check})")?;
+        }
+        for slot in &self.lost_headers {
+            write!(f, "; the header of {} is lost and was read from a copy", slot_path(*slot))?;
+        }
+        for path in &self.missing {
+            write!(f, "; {path} is missing")?;
         }
         for (path, check) in &self.quarantined {
             write!(f, "; corrupt checkpoint kept as {path} ({check})")?;

@@ -6,8 +6,8 @@
 //! one of those may be corrupt too.
 //!
 //! ```text
-//!   0  header (64)     version, durability watermark, log start, checkpoint, lengths
-//!  64  metadata
+//!   0  header (240)    version, durability watermark, lengths, and the marks
+//! 240  metadata
 //!   …  frame           without the zeros between its record table and its payloads
 //! ```
 
@@ -20,10 +20,11 @@ use crate::bytes_reader::Cursor;
 use crate::codec::Writer;
 use crate::damage::Check;
 use crate::format::{
-    BLOCK_BYTES, METADATA_BYTES_MAX, NUMBER_MAX, TAIL_BYTES, TAIL_HEADER_BYTES, TAIL_MAGIC,
-    TAIL_PLACE_BYTES, TAIL_PLACES,
+    BLOCK_BYTES, METADATA_BYTES_MAX, NUMBER_MAX, SEGMENT_FIELDS_BYTES, TAIL_BYTES,
+    TAIL_HEADER_BYTES, TAIL_MAGIC, TAIL_PLACE_BYTES, TAIL_PLACES,
 };
 use crate::segment::frame::{FrameHeader, LogTag};
+use crate::segment::header::SegmentHeader;
 use crate::segment::open_frame::FrameVersion;
 use crate::types::Position;
 
@@ -34,6 +35,8 @@ pub(crate) struct Marks {
     pub(crate) start: Position,
     /// The index of the newest checkpoint, which reveals its loss; 0 is none.
     pub(crate) checkpoint: u64,
+    /// A copy of the newest segment's header.
+    pub(crate) segment: Option<SegmentHeader>,
     pub(crate) metadata: Bytes,
 }
 
@@ -63,11 +66,12 @@ impl TailRecord {
 
     /// Overwrites all of `out`, which has at least [`TailRecord::bytes`].
     pub(crate) fn encode_into(&self, tag: LogTag, out: &mut [u8]) {
-        let Marks { start, checkpoint, metadata } = &self.marks;
+        let Marks { start, checkpoint, segment, metadata } = &self.marks;
         let (head, payloads) = self.frame_parts();
         let length = |part: &[u8]| u16::try_from(part.len()).expect("a part fits a block");
         let (magic, rest) = out.split_at_mut(8);
-        Writer::new(rest)
+        let mut writer = Writer::new(rest);
+        writer
             .u64(self.version)
             .u64(self.durable_seq)
             .u64(start.index)
@@ -76,11 +80,9 @@ impl TailRecord {
             .u16(length(metadata))
             .u16(length(head))
             .u16(length(payloads))
-            .bytes(&[0; 10])
-            .bytes(metadata)
-            .bytes(head)
-            .bytes(payloads)
-            .zeros();
+            .u16(0);
+        SegmentHeader::encode_copy(segment.as_ref(), &mut writer);
+        writer.bytes(metadata).bytes(head).bytes(payloads).zeros();
         let checked = TAIL_HEADER_BYTES - 8 + metadata.len() + head.len() + payloads.len();
         Writer::new(magic).bytes(&TAIL_MAGIC).u32(tag.checksum(rest.split_at(checked).0));
     }
@@ -133,9 +135,11 @@ impl TailRecord {
         let start = Position { index: reader.u64()?, term: reader.u64()? };
         let checkpoint = reader.u64()?;
         let [metadata, head, payloads] = [reader.u16()?, reader.u16()?, reader.u16()?];
-        reader.take(10)?;
+        reader.u16()?;
+        let segment = SegmentHeader::decode_copy(reader.take(SEGMENT_FIELDS_BYTES)?);
         let metadata = reader.take(metadata.into()).filter(|it| it.len() <= METADATA_BYTES_MAX)?;
-        let marks = Marks { start, checkpoint, metadata: Bytes::copy_from_slice(metadata) };
+        let marks =
+            Marks { start, checkpoint, segment, metadata: Bytes::copy_from_slice(metadata) };
         let parts = [reader.take(head.into())?, reader.take(payloads.into())?];
         Some((TailRecord { version, durable_seq, marks, frame: None }, parts))
     }

@@ -193,8 +193,9 @@ impl Wal {
 
     /// Like [`Wal::open`], with other options than the default.
     pub fn open_with(dir: impl AsRef<Path>, options: &Options) -> Result<Wal, Error> {
-        options.validate()?;
         let dir = dir.as_ref();
+        let options = &options.for_directory(dir);
+        options.validate()?;
         let (background, disk) = Background::start(dir, options, DirLock::acquire(dir)?)?;
         let identity = Identity { node: NODE, incarnation: random(), log_id: random() };
         let opened = crate::open(disk, dir, options.for_engine(), identity)?;

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Engine;
+use crate::checkpoint::bytes::file_bytes_of;
 use crate::disk::blocking::Blocking;
 use crate::disk::{Disk, FILE_METADATA_BYTES};
 use crate::error::{Fault, OpenError};
 use crate::format::{FEATURE_TAIL, TAIL_BYTES};
 use crate::meta::private;
 use crate::meta::update::Update;
+use crate::segment::slots::Purpose;
 use crate::tail::{Marks, TailRecord};
 use crate::types::Position;
 
@@ -64,6 +66,25 @@ impl<D: Disk> Engine<D> {
         self.log.maybe_purge_upto(start);
     }
 
+    /// Returns whether there is space to record a truncation after entry `last`, or `None` while
+    /// that depends on a new log file.
+    pub(crate) fn can_truncate(&self, last: u64) -> Option<bool> {
+        let can = self.log.can_truncate(last, self.slots.ready_for(Purpose::Essential).is_some());
+        let may_get_slot = !self.slots.is_starved() || self.slots.ready_count() > 0;
+        (can || !may_get_slot).then_some(can)
+    }
+
+    /// Returns whether a checkpoint with a body of `bytes` may fit, once the entries after `last`
+    /// are removed.
+    pub(crate) fn checkpoint_may_fit(&self, bytes: u64, last: u64) -> bool {
+        let emptied =
+            if last < self.log.index().last().index { self.log.sealed_after(last) } else { 0 };
+        let slots = (self.slots.ready_count() + emptied).saturating_sub(self.slots.reserve());
+        let own_bytes = self.spare.bytes() + slots as u64 * self.meta.slot_bytes;
+        let room = self.unused_bytes().map_or(u64::MAX, |it| it.saturating_add(own_bytes));
+        file_bytes_of(bytes).is_some_and(|needed| needed <= room)
+    }
+
     /// Returns the index of a checkpoint that is corrupt or missing, and has no fallback.
     pub(crate) fn lost_checkpoint(&self) -> Option<u64> {
         self.log.lost_checkpoint(self.newest_checkpoint_index())
@@ -99,7 +120,8 @@ impl<D: Disk> Engine<D> {
             // Without a tail file, only a checkpoint has moved the log start.
             let start = self.log_start();
             let checkpoint = self.newest_checkpoint_index().max(start.index);
-            record.marks = Marks { start, checkpoint, metadata: self.metadata().into() };
+            record.marks =
+                Marks { start, checkpoint, segment: None, metadata: self.metadata().into() };
             meta.application.clear();
         }
         let update = Update::begin_with_tail(meta, record, &mut self.disk);

@@ -12,7 +12,7 @@ use std::io;
 
 use super::Engine;
 use crate::checkpoint::reserve::{Lack, with_margin};
-use crate::checkpoint::retention::{CheckpointFile, Retained};
+use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
 use crate::disk::{Disk, Done, Health};
 use crate::error::Fault;
 use crate::event::Event;
@@ -395,8 +395,10 @@ impl<D: Disk> Engine<D> {
     /// Returns the size of the reserve for checkpoints. A checkpoint frees no space in a log with
     /// one slot, so the reserve grows with that slot.
     fn spare_bytes_needed(&self) -> u64 {
-        let bytes =
-            self.forecast.reserve_bytes(self.retained.infos(), self.retained.retained_count());
+        // After a trim, the next checkpoint of a `Wal` has a fallback again.
+        let is_wal = self.log.options().keeps_marks;
+        let retained = if is_wal { RETAINED_COUNT } else { self.retained.retained_count() };
+        let bytes = self.forecast.reserve_bytes(self.retained.infos(), retained);
         let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
         self.first_slot.sparse_bytes().map_or(bytes, |slot| bytes.min(slot / 2 + 2 * newest))
     }

@@ -144,13 +144,15 @@ impl Harness {
                 0..=7 | 16..=18 if self.options.slot_bytes == GROWING_SLOT_BYTES => {
                     self.on_full_disk(&log, (op < 8).then_some(amount));
                 }
-                0..=11 => self.append(&log, amount, op >= 8),
-                12 | 13 => self.truncate(&log, before_end(16)),
+                0..=4 | 8..=11 => self.append(&log, amount, op >= 8),
+                5..=7 => self.trickle(&log, amount),
+                12 | 13 => self.truncate(&log, before_end(if op == 12 { 16 } else { 64 })),
                 14 => self.reset(&log, before_end(8) + u64::from(amount / 32)),
                 15 => self.set_metadata(&log, amount),
                 16..=21 => self.sync(&log),
                 22..=24 => self.checkpoint(&log, before_end(4)),
-                25..=27 => self.trim(&log),
+                25 | 26 => self.trim(&log),
+                27 => self.trim_before(&log, before_end(16) + 1),
                 28 | 29 => {
                     self.sync(&log);
                     let found = Contents::of(&log);
@@ -227,6 +229,14 @@ impl Harness {
         self.sync(log);
     }
 
+    /// Syncs small entries one by one, so that they join the open frame.
+    fn trickle(&mut self, log: &Log, amount: u8) {
+        for _ in 0..=amount % 4 {
+            self.append(log, amount % 8, false);
+            self.sync(log);
+        }
+    }
+
     fn sync(&self, log: &Log) {
         if let Err(Error::Full) = log.sync() {
             self.make_room(log);
@@ -247,7 +257,7 @@ impl Harness {
     }
 
     fn checkpoint(&self, log: &Log, index: u64) {
-        let index = index.max(self.model().checkpoint);
+        let index = index.max(self.model().floor());
         let state = self.model().state_at(index);
         log.checkpoint(index, &state).expect("a checkpoint succeeds");
         let (discarded, mut model) = (log.first_index() - 1, self.model());
@@ -259,14 +269,31 @@ impl Harness {
     fn trim(&self, log: &Log) {
         log.trim().expect("a trim succeeds");
         let (discarded, mut model) = (log.first_index() - 1, self.model());
-        assert_eq!(discarded, model.checkpoint, "a trim discards all that it can");
+        assert_eq!(discarded, model.floor(), "a trim discards all that it can");
         model.discarded = discarded;
+    }
+
+    fn trim_before(&self, log: &Log, first: u64) {
+        let checkpoint = self.model().checkpoint;
+        match log.trim_before(first) {
+            Ok(()) => {
+                assert!(checkpoint == 0 || first <= checkpoint + 1, "needed entries are gone");
+                let (discarded, mut model) = (log.first_index() - 1, self.model());
+                assert_eq!(discarded, model.discarded.max(first - 1));
+                (model.discarded, model.durable) = (discarded, model.durable.max(discarded));
+            }
+            Err(Error::NotCheckpointed { .. }) => assert!((1..first - 1).contains(&checkpoint)),
+            Err(Error::Full) => self.make_room(log),
+            Err(error) => panic!("a trim failed: {error}"),
+        }
     }
 
     fn truncate(&self, log: &Log, last: u64) {
         let model = self.model().clone();
         if last < model.checkpoint {
             assert!(matches!(log.truncate_after(last), Err(Error::Checkpointed { .. })));
+        } else if last < model.discarded {
+            assert!(matches!(log.truncate_after(last), Err(Error::Trimmed { .. })));
         } else if last < model.last() {
             let after = model.truncated(last);
             let change = Change { after, halfway: None, counter: |it| &mut it.in_truncation };
@@ -276,8 +303,8 @@ impl Harness {
 
     fn reset(&mut self, log: &Log, index: u64) {
         let (foreign, model) = (self.payload(8), self.model().clone());
-        let index = index.max(model.checkpoint);
-        let halfway = Some(model.truncated(index.saturating_sub(1).max(model.checkpoint)));
+        let index = index.max(model.floor());
+        let halfway = Some(model.truncated(index.saturating_sub(1).max(model.floor())));
         let after = model.reset(index, foreign);
         let state = after.state_at(index);
         let change = Change { after, halfway, counter: |it| &mut it.in_reset };
@@ -339,10 +366,7 @@ impl Harness {
 
         let (found, report) = (Contents::of(&log), &opened.recovered.report);
         let model = self.check(expected, &found);
-        // Only a full log reuses a file before it has recorded that its entries are discarded.
-        let lost_segment = report.lost_segment.filter(|_| self.options.space_bytes_max == 0);
-        let has_damage = crate::Report { lost_segment, ..report.clone() }.has_damage();
-        assert!(!has_damage, "a power loss has corrupted the log: {report}");
+        assert!(!report.has_damage(), "a power loss has corrupted the log: {report}");
         match read_only {
             Ok(contents) => {
                 assert!(contents == found, "a read-only open finds another log");

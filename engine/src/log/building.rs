@@ -18,7 +18,7 @@ use crate::log::queue::{Fate, Queued};
 use crate::mutant::{self, Mutant};
 use crate::segment::commit_mark;
 use crate::segment::frame::{FrameExtent, Staged, padded_frame_bytes};
-use crate::segment::header::{Segment, ValidEnd};
+use crate::segment::header::Segment;
 use crate::segment::kind::FrameKind;
 use crate::segment::open_frame::{BODY_BYTES_MAX, FrameVersion, OpenFrame};
 use crate::segment::writer::{
@@ -58,6 +58,7 @@ impl Log {
     ) -> Option<LogWrite> {
         self.skip_empty_writes(acknowledged);
         self.mark_start();
+        self.mark_segment();
         // The marks wait neither for space nor for the frames in flight.
         self.next_frame(now_us, ready_slot, cache).or_else(|| {
             self.marks_due_us().filter(|due_us| *due_us <= now_us)?;
@@ -75,7 +76,9 @@ impl Log {
         cache: &mut dyn FrameCache,
     ) -> Option<LogWrite> {
         if self.should_start(now_us) {
-            let rolls = !self.has_room(self.first_frame_bytes() + BLOCK_BYTES);
+            let frees_slots = matches!(self.queue.front(), Some(Queued::Truncate(at))
+                if ready_slot.is_some() && self.sealed_after(at.index) > 0);
+            let rolls = frees_slots || !self.has_room(self.first_frame_bytes() + BLOCK_BYTES);
             self.start(now_us, rolls, ready_slot, FrameKind::Data, cache)
         } else if self.must_close_frame() {
             Some(self.write_open_frame(None, now_us, cache))
@@ -275,8 +278,13 @@ impl Log {
         self.seal();
         self.number += 1;
         self.keeps_frames_open = !self.pace.is_closing();
+        let mut before = self.chain.back().map_or_default(Segment::valid_end);
+        if self.options.keeps_marks {
+            before = self.leave_removed_segments();
+        }
         let carried = CarriedState {
-            before: self.chain.back().map_or(ValidEnd::default(), Segment::valid_end),
+            before,
+            copy: self.chain.back().filter(|_| self.options.keeps_marks).map(|it| it.header),
             hard_state: self.hard_state,
             log_start: self.index.start(),
         };

@@ -158,6 +158,13 @@ impl LogIndex {
         Ok(())
     }
 
+    /// Like [`LogIndex::truncate_after`], for a truncation that has no readable record.
+    pub(crate) fn cut_after(&mut self, at: Position) -> Result<(), Check> {
+        self.truncate_after(at)?;
+        self.open_replaces = false;
+        Ok(())
+    }
+
     /// Applies a RESET record: drops every entry and continues the log after `at`.
     pub(crate) fn reset(&mut self, at: Position) {
         self.clear(at);

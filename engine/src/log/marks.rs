@@ -60,6 +60,17 @@ impl Log {
         }
     }
 
+    /// Passes the header of a new segment to the tail file, once that header is durable.
+    pub(super) fn mark_segment(&mut self) {
+        let open = self.writer.segment().filter(|open| open.first_seq <= self.durable_seq);
+        if let Some(open) = open
+            && let Some(tail) = self.tail.as_mut().filter(|_| self.options.keeps_marks)
+            && tail.marks().segment.as_ref().is_none_or(|marked| marked.number != open.number)
+        {
+            tail.change_marks(|marks| marks.segment = Some(open.header));
+        }
+    }
+
     /// Whether recovery would find the log start, without the help of a checkpoint.
     pub(super) fn is_start_recorded(&self) -> bool {
         let is_marked = |marks: &Marks| marks.start.index >= self.index.start().index;

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use self::open_frame::Restored;
-use crate::damage::{Check, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
+use crate::damage::{Check, Damage, Hole, HoleFate, Proof, TornTail};
 use crate::error::OpenError;
 use crate::format::{BLOCK_BYTES, SEGMENT_HEADER_BYTES, TERM_UNKNOWN, slot_path};
 use crate::log::index::LogIndex;
@@ -34,6 +34,7 @@ use crate::tail::TailRecord;
 use crate::types::{CheckpointInfo, Entry, HardState, Location, Position};
 
 mod confirm;
+mod copies;
 mod deferral;
 mod holes;
 mod marked;
@@ -108,9 +109,8 @@ pub(crate) struct RecoveredLog {
     /// The log segments that are still needed, oldest first. The last one was being written at
     /// shutdown.
     pub(crate) chain: VecDeque<Segment>,
-    /// Set if the log can keep appending to its newest segment; see [`RecoveredLog::can_resume`].
-    /// The value is that segment's salt, a random number that marks its frames.
-    pub(crate) salt: Option<u64>,
+    /// Whether the log can keep appending to its newest segment; see [`RecoveredLog::can_resume`].
+    pub(crate) is_resumable: bool,
     pub(crate) last_seq: u64,
     /// The sequence number of the newest frame that changed the log or the hard state.
     pub(crate) data_seq: u64,
@@ -133,6 +133,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) torn: Option<TornTail>,
     /// The runs of corrupt frames in the recovered log, in order, each with its repair state.
     pub(crate) holes: Vec<(Hole, HoleFate)>,
+    /// See [`crate::Report::lost_headers`].
+    pub(crate) lost_headers: Vec<u32>,
     /// Whether a checkpoint from a peer replaced the log.
     pub(crate) was_reset: bool,
     /// See [`crate::Report::lost_segment`].
@@ -231,7 +233,8 @@ fn recover_attempt(
     suspect: Option<(u32, u64)>,
 ) -> Result<RecoveredLog, OpenError> {
     let mut recovery = Recovery::new(slots, input, suspect);
-    let headers = recovery.headers()?;
+    let mut headers = recovery.headers()?;
+    recovery.restore_headers(&mut headers);
     let newest = headers.last_key_value().map(|(_, header)| *header);
     let mut segments = VecDeque::new();
     if let Some(newest) = newest {
@@ -246,14 +249,7 @@ fn recover_attempt(
     }
     recovery.scan_deferred_if_damaged(&mut segments)?;
     let log = recovery.replay(&segments, newest)?;
-    let is_refused = |faulty: &FaultyRange| match input.on_damage {
-        OnDamage::Refuse => true,
-        OnDamage::RefuseAtEnd => {
-            faulty.last == log.index.last().index && faulty.hole.last_seq >= log.data_seq
-        }
-        OnDamage::HandUp => false,
-    };
-    match log.index.faulty().into_iter().find(is_refused) {
+    match log.index.faulty().into_iter().find(|_| input.on_damage == OnDamage::Refuse) {
         Some(faulty) if !mutant::is(Mutant::FaultyOpened) => {
             let (dir, damage) = (input.dir.to_owned(), Box::new(faulty.hole.damage));
             Err(OpenError::Damaged { dir, damage })
@@ -270,6 +266,8 @@ struct Recovery<'a> {
     bytes_scanned: u64,
     /// What each log file starts with.
     starts: BTreeMap<u32, Start>,
+    /// The copies of segment headers in the valid headers of their successors.
+    copies: Vec<SegmentHeader>,
     /// The highest segment number among the value segments. Value segments store values outside the
     /// log.
     values_number: u64,
@@ -330,6 +328,7 @@ impl<'a> Recovery<'a> {
             bytes: Vec::new(),
             bytes_scanned: 0,
             starts: BTreeMap::new(),
+            copies: Vec::new(),
             values_number: 0,
             torn: None,
             restored: None,
@@ -376,6 +375,7 @@ impl<'a> Recovery<'a> {
                 self.values_number = self.values_number.max(header.number);
                 continue;
             }
+            self.copies.extend(SegmentHeader::copy_in(&self.bytes));
             if let Some(other) = headers.insert(header.number, header) {
                 return Err(OpenError::SegmentTwice {
                     dir: self.input.dir.to_owned(),
@@ -434,7 +434,8 @@ impl<'a> Recovery<'a> {
         header: SegmentHeader,
         successor: SegmentHeader,
     ) -> Result<Scanned, OpenError> {
-        match self.scan_start(header, &successor) {
+        let is_deferrable = !self.is_header_lost(header.slot);
+        match is_deferrable.then(|| self.scan_start(header, &successor)).flatten() {
             Some(scanned) => Ok(scanned),
             None => self.scan_segment(header, Some(successor)),
         }
@@ -462,7 +463,8 @@ impl<'a> Recovery<'a> {
         let stated = successor.as_ref().map(stated_end);
         let read_bytes = stated.map_or(self.input.slot_bytes, |stated| stated.end);
         self.bytes_scanned += read_bytes;
-        let mut scanner = Scanner::new(&header, self.tag, read_bytes, stated);
+        let mut scanner = Scanner::new(&header, self.tag, read_bytes, stated)
+            .accepting_replacements(self.input.keeps_marks);
         let is_newest = stated.is_none();
         let settled = if is_newest { self.bytes_before_open_frame(&header) } else { usize::MAX };
         let mut advance = |bytes: &[u8]| scanner.advance(&bytes[..settled.min(bytes.len())]);
@@ -612,7 +614,8 @@ impl<'a> Recovery<'a> {
             index: LogIndex::default(),
             locations: EntryLocations::starting_after(self.applied()),
             chain: VecDeque::new(),
-            salt: None,
+            is_resumable: false,
+            lost_headers: self.lost_headers(segments),
             last_seq: newest.map_or(0, |header| header.first_seq - 1),
             data_seq: 0,
             watermark_seq: 0,
@@ -641,7 +644,7 @@ impl<'a> Recovery<'a> {
         for (hole, fate) in &mut log.holes {
             *fate = log.index.hole_repair_state(hole.last_seq);
         }
-        log.salt = newest.filter(|_| log.can_resume()).map(|header| header.salt);
+        log.is_resumable = log.can_resume();
         log.marked = self.live_marked(&log);
         Ok(log)
     }
@@ -650,16 +653,17 @@ impl<'a> Recovery<'a> {
         let Scanned { header, scan, proofs, deferred, .. } = segment;
         if header.prev.last != log.index.last() {
             // The segment header's last entry differs from that of the log replayed so far. That is
-            // valid only if the header records an empty log, which happens when an earlier startup
-            // found a newer checkpoint from a peer. Any other difference is corruption.
-            if header.log_start != header.prev.last {
-                return Err(self.index_mismatch(
-                    header.slot,
-                    SEGMENT_HEADER_BYTES as u64,
-                    header.first_seq,
-                ));
+            // valid if the header records a truncation, or an empty log, which happens when an earlier
+            // startup found a newer checkpoint from a peer. Any other difference is corruption.
+            let mismatch =
+                || self.index_mismatch(header.slot, SEGMENT_HEADER_BYTES as u64, header.first_seq);
+            if header.log_start == header.prev.last {
+                log.index.restart_after(header.log_start);
+            } else if header.before.truncated.is_some() {
+                log.index.cut_after(header.prev.last).map_err(|_| mismatch())?;
+            } else {
+                return Err(mismatch());
             }
-            log.index.restart_after(header.log_start);
         }
         log.hard_state = header.hard_state;
         log.watermark_seq = header.first_seq - 1;
@@ -696,13 +700,11 @@ impl<'a> Recovery<'a> {
         log.last_seq = end.last_seq;
         log.prev = end.last;
         log.chain.push_back(Segment {
-            number: header.number,
-            slot: header.slot,
-            first_seq: header.first_seq,
             last_seq: end.last_seq,
-            last_crc: end.last.crc,
+            last: end.last,
             end: end.end,
             has_records,
+            ..Segment::empty(*header)
         });
         Ok(())
     }
@@ -746,7 +748,8 @@ impl<'a> Recovery<'a> {
         }
         let (start, last) = (log.index.start().index, log.index.last().index);
         let reached = checkpoint.map_or(0, |info| info.at.index);
-        if (start > reached && !self.input.keeps_marks) || start < log_start.index {
+        let is_trimmed = self.input.keeps_marks && start == log_start.index;
+        if (start > reached && !is_trimmed) || start < log_start.index {
             return Err(self.gap(start.max(log_start.index)));
         }
         if reached > last {
@@ -773,6 +776,7 @@ impl Scanned {
     fn covers(&self, log_start: Position) -> bool {
         self.header.prev.last.index <= log_start.index
             || self.header.log_start == self.header.prev.last
+            || self.scan.holes.iter().any(|hole| hole.kept <= log_start.index)
             || self.scan.records().iter().any(|record| match record.kind {
                 RecordKind::Entry(_) => record.at.index <= log_start.index + 1,
                 RecordKind::Reset => true,
@@ -841,10 +845,16 @@ fn record_location(slot: u32, offset: u64, record: &Record) -> Location {
 }
 
 /// Returns the end of the segment before `successor`. Any segments between the two held no records,
-/// so that header describes the log as of this end.
+/// so that header describes the log as of this end, unless it records a truncation.
 fn stated_end(successor: &SegmentHeader) -> StatedEnd {
-    let ValidEnd { end, last_seq, last_crc, .. } = successor.before;
-    StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
+    let ValidEnd { end, last_seq, last_crc, truncated, .. } = successor.before;
+    let (last, replaced_seq) =
+        truncated.unwrap_or((successor.prev.last, successor.prev.replaced_seq));
+    StatedEnd {
+        end,
+        last_seq,
+        last: Predecessor { crc: last_crc, last, replaced_seq, ..successor.prev },
+    }
 }
 
 const BLANK_FAILURE: Failure = Failure {

@@ -14,7 +14,7 @@ pub(super) type Copies = BTreeMap<u32, RegionWriter>;
 /// The open log files by slot. A slot that was returned to the file system has none.
 pub(super) type Files = BTreeMap<u32, FileId>;
 
-/// The open slot files of a directory.
+/// The open slot files of a directory. A missing one reads as zeros.
 pub(super) struct SlotFiles<'a, 'b> {
     io: &'a mut Blocking<'b>,
     files: &'a Files,
@@ -46,7 +46,12 @@ impl Slots for SlotFiles<'_, '_> {
     }
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
-        self.io.read_range(self.files[&slot], offset, bytes, into)
+        let Some(file) = self.files.get(&slot) else {
+            into.clear();
+            into.resize(usize::try_from(bytes).expect("a slot is at most 1 GiB"), 0);
+            return Vec::new();
+        };
+        self.io.read_range(*file, offset, bytes, into)
     }
 
     /// Skips the end of a sparse slot that was never written. Recovery rereads the block after the
@@ -58,7 +63,7 @@ impl Slots for SlotFiles<'_, '_> {
         into: &mut Vec<u8>,
         seen: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
-        let file = self.files[&slot];
+        let Some(&file) = self.files.get(&slot) else { return self.read(slot, 0, bytes, into) };
         let layout = (self.files.len() == 1).then(|| self.io.layout(file)).flatten();
         let sparse = layout.filter(|it| !it.has_all_blocks && it.written_end < bytes);
         let Some(Layout { written_end, .. }) = sparse else {

@@ -17,11 +17,15 @@ use crate::error::OpenError;
 use crate::format::{
     BLOCK_BYTES, CHECKPOINT_DIR, SLOT_DIR, slot_path, slot_temporary_path, tombstone_path,
 };
+use crate::log::recovery::RecoveredLog;
 use crate::mutant::{self, Mutant};
 use crate::names::{SlotName, is_tail, slot_number};
 use crate::options::Options;
 use crate::segment::first_slot::{FirstSlot, initial_bytes};
 use crate::types::Meta;
+
+/// More missing log files than this suggest a stray file with a high number.
+const MISSING_SLOTS_MAX: usize = 1_024;
 
 impl Opening<'_> {
     /// Opens and syncs every log file.
@@ -46,14 +50,49 @@ impl Opening<'_> {
         // A log always has a file, so tombstones alone mean that one is missing.
         let count = numbers.len().max(self.tombstones.len().min(1)) + self.tombstones.len();
         let count = u32::try_from(count).unwrap_or(u32::MAX).max(meta.slots_min);
-        let is_missing = |slot: &u32| !numbers.contains(slot) && !self.tombstones.contains(slot);
-        if let Some(slot) = (0..count).find(is_missing) {
-            return Err(OpenError::SlotMissing { dir: self.dir.clone(), slot });
-        }
+        let end =
+            numbers.iter().chain(&self.tombstones).max().map_or(0, |slot| slot.saturating_add(1));
         let files = self.open_slots(&numbers, meta.slot_bytes)?;
+        self.find_missing_slots(&files, count.max(end))?;
         self.io.sync_dir(SLOT_DIR)?;
         self.io.sync_dir(CHECKPOINT_DIR)?;
         Ok(files)
+    }
+
+    /// Checks that each slot below `end` has a file or a tombstone, or else reports it.
+    pub(super) fn find_missing_slots(&mut self, files: &Files, end: u32) -> Result<(), OpenError> {
+        for slot in 0..end {
+            let is_known = self.tombstones.contains(&slot) || self.missing_slots.contains(&slot);
+            if is_known || files.contains_key(&slot) {
+                continue;
+            }
+            if !self.accepts_missing_slots || self.missing_slots.len() == MISSING_SLOTS_MAX {
+                return Err(OpenError::SlotMissing { dir: self.dir.clone(), slot });
+            }
+            self.missing_slots.push(slot);
+            self.report.missing.push(slot_path(slot));
+        }
+        Ok(())
+    }
+
+    /// Gives each missing slot a tombstone. Fails instead if the log has a segment without a file,
+    /// which may yet be restored.
+    pub(super) fn replace_missing_slots(
+        &mut self,
+        files: &Files,
+        log: &RecoveredLog,
+    ) -> Result<(), OpenError> {
+        let needed = log.chain.iter().map(|segment| segment.slot);
+        let only = self.missing_slots.first().copied().filter(|_| files.is_empty());
+        if let Some(slot) = needed.chain(only).find(|slot| !files.contains_key(slot)) {
+            return Err(OpenError::SlotMissing { dir: self.dir.clone(), slot });
+        }
+        for slot in std::mem::take(&mut self.missing_slots) {
+            let file = self.io.create(&tombstone_path(slot))?;
+            self.io.run("close", &tombstone_path(slot), Op::Close { file })?;
+            self.tombstones.insert(slot);
+        }
+        Ok(())
     }
 
     /// Finishes the returns that a crash or a full disk has interrupted: truncates the tombstones,

@@ -231,7 +231,7 @@ impl SegmentCheck {
     fn wrong_end(&self, segment: Segment) -> Option<Damage> {
         let State::Frames(reader) = &self.state else { return None };
         let (last_seq, last) = reader.last();
-        let is_right = (last_seq, last.crc) == (segment.last_seq, segment.last_crc);
+        let is_right = (last_seq, last.crc) == (segment.last_seq, segment.last.crc);
         (!is_right).then(|| self.damage((self.last_start, 0), segment.last_seq, None, Check::Chain))
     }
 

@@ -46,13 +46,11 @@ fn image(slot_bytes: u64, payloads: &[usize]) -> Image {
     let scan = Scanner::new(&header, tag, bytes.len() as u64, None).end(&bytes);
     assert!(scan.frames.len() >= payloads.len());
     let known = Segment {
-        number: header.number,
-        slot: 0,
-        first_seq: header.first_seq,
         last_seq: scan.last_seq,
-        last_crc: scan.last.crc,
+        last: scan.last,
         end: scan.end,
         has_records: true,
+        ..Segment::empty(header)
     };
     Image { meta, bytes, scan, known }
 }
@@ -205,7 +203,8 @@ fn stale_segment_and_wrong_last_frame_are_reported() {
     let found = image.check(Some(other), &image.bytes);
     assert_eq!((found[0].offset, found[0].check), (0, Check::Salt));
     let last = image.frames().last().unwrap().start as u64;
-    let other = Segment { last_crc: image.known.last_crc ^ 1, ..image.known };
+    let mut other = image.known;
+    other.last.crc ^= 1;
     let found = image.check(Some(other), &image.bytes);
     let [Damage { offset, check: Check::Chain, .. }] = found[..] else { panic!("{found:?}") };
     assert_eq!(offset, last);

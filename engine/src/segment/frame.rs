@@ -540,7 +540,7 @@ fn records_of(
     if table_bytes + taken == body_bytes { Ok(()) } else { Err(Check::Length) }
 }
 
-fn decode_row(row: &[u8], start: usize) -> Option<Record> {
+pub(crate) fn decode_row(row: &[u8], start: usize) -> Option<Record> {
     let reader = &mut Cursor::new(row);
     let bytes = reader.u32()? as usize;
     let checksum = reader.u32()?;

@@ -15,7 +15,7 @@ use crate::codec::{Writer, crc};
 use crate::damage::Check;
 use crate::format::{
     ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, NUMBER_MAX,
-    SEGMENT_HEADER_BYTES, SEGMENT_MAGIC,
+    SEGMENT_FIELDS_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_MAGIC,
 };
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::Predecessor;
@@ -34,6 +34,9 @@ pub(crate) struct ValidEnd {
     pub(crate) last_seq: u64,
     /// The header checksum of the previous segment's last valid frame.
     pub(crate) last_crc: u32,
+    /// The last entry and the `replaced_seq` at the end of the previous segment, if a truncation
+    /// has changed them since.
+    pub(crate) truncated: Option<(Position, u64)>,
 }
 
 /// The extent of a segment, as far as it has been written or read.
@@ -43,18 +46,27 @@ pub(crate) struct Segment {
     pub(crate) slot: u32,
     pub(crate) first_seq: u64,
     pub(crate) last_seq: u64,
-    pub(crate) last_crc: u32,
+    /// Describes the last frame.
+    pub(crate) last: Predecessor,
     /// The byte offset just past the last frame.
     pub(crate) end: u64,
     /// Whether any frame of the segment has records. A segment without records is obsolete once its
     /// successor's header is durable.
     pub(crate) has_records: bool,
+    pub(crate) header: SegmentHeader,
 }
 
 impl Segment {
+    /// Returns a segment without frames.
+    pub(crate) fn empty(header: SegmentHeader) -> Segment {
+        let SegmentHeader { number, slot, first_seq, prev, .. } = header;
+        let (last_seq, end) = (first_seq - 1, SEGMENT_HEADER_BYTES as u64);
+        Segment { number, slot, first_seq, last_seq, last: prev, end, has_records: false, header }
+    }
+
     pub(crate) fn valid_end(&self) -> ValidEnd {
-        let Segment { number, end, last_seq, last_crc, .. } = *self;
-        ValidEnd { number, end, last_seq, last_crc }
+        let Segment { number, end, last_seq, last, .. } = *self;
+        ValidEnd { number, end, last_seq, last_crc: last.crc, truncated: None }
     }
 }
 
@@ -112,13 +124,46 @@ fn crc_as_written(checked: &[u8]) -> u32 {
 }
 
 impl SegmentHeader {
-    pub(crate) fn encode_into(&self, out: &mut [u8]) {
+    /// Encodes the header, and a `copy` of the header of the segment before it.
+    pub(crate) fn encode_into(&self, copy: Option<&SegmentHeader>, out: &mut [u8]) {
         let (out, _) = out.split_at_mut(SEGMENT_HEADER_BYTES);
         let (magic, checked) = out.split_at_mut(12);
-        Writer::new(checked)
-            .u16(FORMAT_VERSION)
-            .u8(ALIGN_SHIFT)
-            .u8(CHECKSUM_CRC32_IEEE)
+        let mut writer = Writer::new(checked);
+        writer.u16(FORMAT_VERSION).u8(ALIGN_SHIFT).u8(CHECKSUM_CRC32_IEEE);
+        self.encode_fields(&mut writer);
+        SegmentHeader::encode_copy(copy, &mut writer);
+        writer.zeros();
+        let checksum = crc(checked);
+        Writer::new(magic).bytes(&SEGMENT_MAGIC).u32(checksum);
+    }
+
+    /// Writes the fields of `copy`, or as many zeros. The checksum of their container covers them.
+    pub(crate) fn encode_copy(copy: Option<&SegmentHeader>, writer: &mut Writer<'_>) {
+        match copy {
+            Some(copy) => copy.encode_fields(writer),
+            None => drop(writer.bytes(&[0; SEGMENT_FIELDS_BYTES])),
+        }
+    }
+
+    /// The inverse of [`SegmentHeader::encode_copy`]. The caller must check that the copy
+    /// [belongs](SegmentHeader::belongs_to) to its log.
+    pub(crate) fn decode_copy(bytes: &[u8]) -> Option<SegmentHeader> {
+        SegmentHeader::decode_fields(&mut Cursor::new(bytes))
+    }
+
+    /// Returns the copy in a `block` that has a valid header.
+    pub(crate) fn copy_in(block: &[u8]) -> Option<SegmentHeader> {
+        SegmentHeader::decode_copy(block.get(16 + SEGMENT_FIELDS_BYTES..)?)
+    }
+
+    pub(crate) fn belongs_to(&self, log_id: u128, slot_bytes: u64) -> bool {
+        self.kind == SegmentKind::Log
+            && self.first_failed_check(log_id, self.slot, slot_bytes).is_none()
+    }
+
+    fn encode_fields(&self, writer: &mut Writer<'_>) {
+        let (before_last, before_replaced_seq) = self.before.truncated.unwrap_or_default();
+        writer
             .u128(self.log_id)
             .u32(self.slot)
             .u32(self.kind.code())
@@ -140,9 +185,9 @@ impl SegmentHeader {
             .u64(self.log_start.index)
             .u64(self.log_start.term)
             .u64(self.prev.replaced_seq)
-            .zeros();
-        let checksum = crc(checked);
-        Writer::new(magic).bytes(&SEGMENT_MAGIC).u32(checksum);
+            .u64(before_last.index)
+            .u64(before_last.term)
+            .u64(before_replaced_seq);
     }
 
     fn decode(block: &[u8]) -> Result<SegmentHeader, Check> {
@@ -185,7 +230,7 @@ impl SegmentHeader {
             slot_bytes,
             epoch,
             first_seq,
-            before: ValidEnd { number: before_number, end, last_seq, last_crc },
+            before: ValidEnd { number: before_number, end, last_seq, last_crc, truncated: None },
             prev: Predecessor {
                 crc,
                 first_index: reader.u64()?,
@@ -196,6 +241,8 @@ impl SegmentHeader {
             log_start: Position { index: reader.u64()?, term: reader.u64()? },
         };
         header.prev.replaced_seq = reader.u64()?;
+        let truncated = (Position { index: reader.u64()?, term: reader.u64()? }, reader.u64()?);
+        header.before.truncated = Some(truncated).filter(|(last, _)| last.index > 0);
         Some(header)
     }
 
@@ -224,7 +271,8 @@ impl SegmentHeader {
             && self.before.end <= slot_bytes
             && self.before.end.is_multiple_of(block_bytes)
             && (self.before.number == 0 || self.before.end > block_bytes);
-        // Only these four header fields need a range check. The checks below ensure that the other
+        let truncated_last = self.before.truncated.map_or(0, |(last, _)| last.index);
+        // Only these header fields need a range check. The checks below ensure that the other
         // numbers do not exceed them.
         let largest = self.number.max(self.epoch).max(self.first_seq).max(self.prev.last.index);
         let checks = [
@@ -232,7 +280,7 @@ impl SegmentHeader {
             (self.slot == slot, Check::Address),
             (self.slot_bytes == slot_bytes, Check::Length),
             (self.number > 0 && self.first_seq > 0, Check::Sequence),
-            (largest <= NUMBER_MAX, Check::Range),
+            (largest.max(truncated_last) <= NUMBER_MAX, Check::Range),
             (before_is_valid && self.prev.replaced_seq < self.first_seq, Check::Chain),
             (self.log_start.index <= self.prev.last.index, Check::Indices),
         ];
@@ -257,7 +305,7 @@ mod tests {
             slot_bytes: SLOT_BYTES,
             epoch: 2,
             first_seq: 40,
-            before: ValidEnd { number: 6, end: 8192, last_seq: 39, last_crc: 1 },
+            before: ValidEnd { number: 6, end: 8192, last_seq: 39, last_crc: 1, truncated: None },
             prev: Predecessor {
                 crc: 1,
                 first_index: 9,
@@ -271,7 +319,7 @@ mod tests {
 
     fn block_of(header: &SegmentHeader) -> Vec<u8> {
         let mut block = vec![0xAA; BLOCK_BYTES];
-        header.encode_into(&mut block);
+        header.encode_into(None, &mut block);
         block
     }
 

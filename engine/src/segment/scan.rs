@@ -58,6 +58,8 @@ pub(crate) struct ScannedHole {
     /// last frame of the run.
     pub(crate) before: Predecessor,
     pub(crate) after: Predecessor,
+    /// The last entry that the invalid frames have certainly neither written nor removed.
+    pub(crate) kept: u64,
     /// The header of the invalid frame. Set only if this run is a single frame and its header is
     /// intact.
     pub(crate) header: Option<FrameHeader>,
@@ -137,6 +139,8 @@ pub(crate) struct Scan {
     pub(crate) watermark_seq: u64,
     /// The invalid data at `end`. `None` if the segment is full or reaches its recorded end.
     pub(crate) failure: Option<Failure>,
+    /// See [`Scanner::accepting_replacements`].
+    accepts_replacements: bool,
 }
 
 /// Scans a segment incrementally as its bytes arrive.
@@ -177,8 +181,16 @@ impl Scanner {
             last,
             watermark_seq: 0,
             failure: None,
+            accepts_replacements: false,
         };
         Scanner { reader, stated, scan }
+    }
+
+    /// If `accepts`, invalid frames that have replaced entries or reset the log are a hole too.
+    /// That suits a log whose terms are all equal, so that no lost entry can change a later one.
+    pub(crate) fn accepting_replacements(mut self, accepts: bool) -> Scanner {
+        self.scan.accepts_replacements = accepts;
+        self
     }
 
     /// Returns the offset of the first byte that the scanner has not consumed.
@@ -281,8 +293,17 @@ impl Scan {
             let (seq, check, indices) = (header.seq, Check::RecordChecksum, Some(damaged));
             let failure = Failure { offset, seq, check, indices, has_remnants: true };
             let (before, last_seq) = (self.last, header.seq);
-            let (header, records) = (Some(header), Some(records));
-            self.holes.push(ScannedHole { failure, end, last_seq, before, after, header, records });
+            let (header, records, kept) = (Some(header), Some(records), before.last.index);
+            self.holes.push(ScannedHole {
+                failure,
+                end,
+                last_seq,
+                before,
+                after,
+                kept,
+                header,
+                records,
+            });
         } else {
             self.frames.push(ScannedFrame { offset, header, committed, start, records });
         }
@@ -303,12 +324,21 @@ impl Scan {
         // together.
         let has_remnants = has_remnant || last.is_some() || self.frames.is_empty();
         let failure = Failure { offset, seq, check, indices: bad.indices(), has_remnants };
+        let is_one_frame = last.is_some_and(|(last_seq, _)| last_seq == seq);
         let last = last.or(stated.map(|stated| (stated.last_seq, stated.last)));
         let hole = last.map(|(last_seq, after)| {
-            let (before, records) = (self.last, None);
-            ScannedHole { failure, end, last_seq, before, after, header, records }
+            let (before, kept, records) = (self.last, self.last.last.index, None);
+            ScannedHole { failure, end, last_seq, before, after, kept, header, records }
         });
-        if let Some(hole) = hole.filter(ScannedHole::only_appends) {
+        let hole = hole.filter(ScannedHole::has_room_for_frames).and_then(|hole| {
+            if replaces(&hole) {
+                let kept = hole.kept_despite_replacement(is_one_frame);
+                self.accepts_replacements.then_some(ScannedHole { kept, ..hole })
+            } else {
+                hole.has_room_for_entries().then_some(hole)
+            }
+        });
+        if let Some(hole) = hole {
             (self.end, self.last_seq, self.last) = (hole.end, hole.last_seq, hole.after);
             self.holes.push(hole);
         } else {
@@ -320,7 +350,7 @@ impl Scan {
 impl ScannedHole {
     /// Returns the first entry index that these invalid frames can contain.
     pub(crate) fn first_index(&self) -> u64 {
-        self.before.last.index + 1
+        self.kept + 1
     }
 
     /// Returns the first and last lost entry index for reports, or `(0, 0)` if there are none.
@@ -332,20 +362,33 @@ impl ScannedHole {
         }
     }
 
-    /// Returns whether these invalid frames are certain to have only appended entries. As a sanity
-    /// check, the implied numbers of frames and entries must fit in the bytes that the frames
-    /// occupy.
-    fn only_appends(&self) -> bool {
-        let bytes = self.end - self.failure.offset;
+    fn has_room_for_frames(&self) -> bool {
         let frames = (self.last_seq + 1).saturating_sub(self.failure.seq);
+        (1..=(self.end - self.failure.offset) / BLOCK_BYTES as u64).contains(&frames)
+    }
+
+    /// Returns whether these invalid frames can have appended the entries between `before` and
+    /// `after`.
+    fn has_room_for_entries(&self) -> bool {
         let (before, after) = (self.before.last, self.after.last);
-        let added = match after.index.checked_sub(before.index) {
-            Some(0) if after != before => None,
-            added => added,
-        };
-        (1..=bytes / BLOCK_BYTES as u64).contains(&frames)
-            && !replaces(self)
-            && added.is_some_and(|added| added <= bytes / RECORD_HEADER_BYTES as u64)
+        match after.index.checked_sub(before.index) {
+            Some(0) => after == before,
+            added => added.is_some_and(|added| added <= self.entries_max()),
+        }
+    }
+
+    /// Returns the last entry before those that these invalid frames can hold. That is exact if
+    /// `after` describes the only frame.
+    fn kept_despite_replacement(&self, is_one_frame: bool) -> u64 {
+        match (is_one_frame, self.after.first_index) {
+            (true, 0) => self.after.last.index,
+            (true, first) => self.after.last.index.min(first - 1),
+            (false, _) => self.after.last.index.saturating_sub(self.entries_max()),
+        }
+    }
+
+    fn entries_max(&self) -> u64 {
+        (self.end - self.failure.offset) / RECORD_HEADER_BYTES as u64
     }
 }
 

@@ -10,12 +10,13 @@
 //! - When a log file is reused, the cache of recent frames is notified before any of the new
 //!   segment is written.
 
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::buffer::{Frame, FramePool};
-use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
 use crate::segment::commit_mark;
 use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes, record_count,
@@ -85,9 +86,10 @@ impl FrameCache for NoCache {
 #[derive(Clone, Copy, Debug)]
 struct OpenSegment {
     segment: Segment,
-    salt: u64,
-    /// The segment header, until it is written with the first frame.
-    header: Option<SegmentHeader>,
+    /// Whether the header is still to be written, with the first frame.
+    is_new: bool,
+    /// The header of the segment before it, if the header repeats that.
+    copy: Option<SegmentHeader>,
 }
 
 /// The log state that a segment header carries over from earlier segments. All zero for segments
@@ -95,6 +97,8 @@ struct OpenSegment {
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct CarriedState {
     pub(crate) before: ValidEnd,
+    /// A copy of the header of the segment `before`.
+    pub(crate) copy: Option<SegmentHeader>,
     pub(crate) hard_state: HardState,
     pub(crate) log_start: Position,
 }
@@ -148,18 +152,18 @@ impl SegmentWriter {
         }
     }
 
-    /// Continues a recovered log after frame `last_seq`. If `open` gives a segment and its salt,
-    /// writing continues in that segment.
+    /// Continues a recovered log after frame `last_seq`. If `open` gives a segment, writing
+    /// continues in it.
     pub(crate) fn resume(
         self,
         last_seq: u64,
         prev: Predecessor,
-        open: Option<(Segment, u64)>,
+        open: Option<Segment>,
     ) -> SegmentWriter {
-        if let Some((segment, salt)) = open {
-            self.tail.write().begin_segment(segment.slot, salt);
+        if let Some(segment) = open {
+            self.tail.write().begin_segment(segment.slot, segment.header.salt);
         }
-        let open = open.map(|(segment, salt)| OpenSegment { segment, salt, header: None });
+        let open = open.map(|segment| OpenSegment { segment, is_new: false, copy: None });
         SegmentWriter { last_seq, prev, open, ..self }
     }
 
@@ -173,8 +177,8 @@ impl SegmentWriter {
     }
 
     /// Returns the open segment, if any.
-    pub(crate) fn segment(&self) -> Option<Segment> {
-        self.open.map(|open| open.segment)
+    pub(crate) fn segment(&self) -> Option<&Segment> {
+        self.open.as_ref().map(|open| &open.segment)
     }
 
     /// Returns the free bytes in the open segment, or 0 if none is open.
@@ -191,7 +195,7 @@ impl SegmentWriter {
         if self.kind == SegmentKind::Values {
             (self.last_seq, self.prev) = (0, Predecessor::default());
         }
-        let CarriedState { before, hard_state, log_start } = carried;
+        let CarriedState { before, copy, hard_state, log_start } = carried;
         let header = SegmentHeader {
             log_id: self.log_id,
             slot,
@@ -206,17 +210,21 @@ impl SegmentWriter {
             hard_state,
             log_start,
         };
-        let segment = Segment {
-            number,
-            slot,
-            first_seq: header.first_seq,
-            last_seq: self.last_seq,
-            last_crc: self.prev.crc,
-            end: SEGMENT_HEADER_BYTES as u64,
-            has_records: false,
-        };
-        self.open = Some(OpenSegment { segment, salt, header: Some(header) });
+        self.open = Some(OpenSegment { segment: Segment::empty(header), is_new: true, copy });
         self.tail.write().begin_segment(slot, salt);
+    }
+
+    /// Describes the last frame.
+    pub(crate) fn prev(&self) -> Predecessor {
+        self.prev
+    }
+
+    /// Makes the next segment's header state that the log ends at `last`.
+    ///
+    /// Requires: no segment is open.
+    pub(crate) fn truncate_after(&mut self, last: Position) {
+        assert!(self.open.is_none());
+        self.prev.last = last;
     }
 
     /// Ends writing to the open segment, if any, and returns that segment.
@@ -229,13 +237,13 @@ impl SegmentWriter {
     ///
     /// Requires: a segment is open.
     pub(crate) fn next_extent(&self, body_bytes: usize) -> FrameExtent {
-        let OpenSegment { segment, salt, .. } = self.open.expect("a segment is open");
+        let segment = self.segment().expect("a segment is open");
         FrameExtent {
             seq: self.last_seq + 1,
             slot: segment.slot,
             block: block_of(segment.end),
             bytes: u32::try_from(padded_frame_bytes(body_bytes)).expect("at most 1 GiB"),
-            salt,
+            salt: segment.header.salt,
         }
     }
 
@@ -243,7 +251,7 @@ impl SegmentWriter {
     ///
     /// Requires: a segment is open, has its first frame, and has a free block.
     pub(crate) fn encode_version(&self, content: FrameContent, frame: &OpenFrame) -> FrameVersion {
-        assert!(self.open.is_some_and(|open| open.header.is_none()) && self.bytes_left() > 0);
+        assert!(self.open.as_ref().is_some_and(|open| !open.is_new) && self.bytes_left() > 0);
         let header = self.frame_header(self.next_extent(0), content);
         let version = frame.encode(self.tag, header, content.committed);
         self.tail.write().push_written(version.header, &version.block, 0);
@@ -280,7 +288,8 @@ impl SegmentWriter {
         debug_assert!(self.kind.allows(content.kind), "the frame kind must match the segment");
         let extent = self.next_extent(body_bytes(records));
         let mut header = self.frame_header(extent, content);
-        let opened = self.open.as_mut().expect("a segment is open").header.take();
+        let is_new = mem::take(&mut self.open.as_mut().expect("a segment is open").is_new);
+        let opened = self.open.as_ref().filter(|_| is_new);
         let closed = self.closed.take();
         let start = if opened.is_some() || closed.is_some() { BLOCK_BYTES } else { 0 };
         let (bytes, offset) = (extent.bytes as usize, extent.offset() - start as u64);
@@ -290,8 +299,8 @@ impl SegmentWriter {
         let mut crc = 0;
         let mut fill = |buf: &mut [u8]| {
             let (head, rest) = buf.split_at_mut(start);
-            if let Some(segment) = opened {
-                segment.encode_into(head);
+            if let Some(OpenSegment { segment, copy, .. }) = opened {
+                segment.header.encode_into(copy.as_ref(), head);
             } else if let Some(closed) = &closed {
                 head.copy_from_slice(closed.block.as_slice());
             }
@@ -315,7 +324,7 @@ impl SegmentWriter {
             }
             recent.push_written(header, &frame, start);
         }
-        let opens = opened.map(|segment| segment.salt);
+        let opens = is_new.then_some(extent.salt);
         BuiltFrame { seq: extent.seq, slot: extent.slot, offset, frame, opens }
     }
 
@@ -325,7 +334,7 @@ impl SegmentWriter {
         let segment = &mut self.open.as_mut().expect("a segment is open").segment;
         segment.end += header.frame_bytes() as u64;
         assert!(segment.end <= self.slot_bytes);
-        (segment.last_seq, segment.last_crc) = (header.seq, crc);
+        (segment.last_seq, segment.last) = (self.last_seq, self.prev);
         segment.has_records |= header.record_count > 0;
     }
 

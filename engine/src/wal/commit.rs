@@ -25,7 +25,7 @@ use crate::segment::run::Run;
 use crate::{Options, Position};
 
 /// The term of every entry. Only Raft needs more than one.
-pub(super) const TERM: u64 = 1;
+pub(super) const TERM: u64 = crate::format::WAL_TERM;
 
 /// The entries of one append.
 pub(super) type Runs = SmallVec<Run, 1>;

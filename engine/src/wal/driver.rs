@@ -182,6 +182,11 @@ impl<D: Disk> Driver<D> {
         self.durable.load(Ordering::Acquire)
     }
 
+    /// Whether the log is full or has stopped.
+    pub(super) fn is_refusing(&self) -> bool {
+        self.is_refusing.load(Ordering::Relaxed)
+    }
+
     /// Fails if the log accepts no entries. Takes no lock otherwise.
     pub(super) fn check_appendable(&self) -> Result<(), Error> {
         if !self.is_refusing.load(Ordering::Relaxed) {

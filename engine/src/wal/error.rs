@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -29,6 +30,9 @@ pub enum Error {
     Corrupt {
         /// The place and the kind of the corruption.
         what: String,
+        /// After a read, the corrupt entries, which include the requested one. A reader can
+        /// continue after them.
+        entries: Option<RangeInclusive<u64>>,
     },
     /// The disk has no space or no inodes, the logs of this process have used up their share of
     /// its open files, or the log has reached
@@ -233,7 +237,7 @@ impl From<OpenError> for Error {
             | OpenError::Short { .. }
             | OpenError::CheckpointLost { .. }
             | OpenError::CheckpointUnusable { .. } => {
-                Error::Corrupt { what: without_advice(&error) }
+                Error::Corrupt { what: without_advice(&error), entries: None }
             }
         }
     }
@@ -268,11 +272,18 @@ impl From<ReadError> for Error {
             ReadError::Gone { log_start } => Error::Trimmed { first: log_start.index + 1 },
             ReadError::Beyond { last } => Error::Beyond { index: last.index + 1, last: last.index },
             ReadError::Io { what, source } => Error::Io { what, source },
-            ReadError::Faulty(_)
-            | ReadError::Damaged(_)
-            | ReadError::ValueDamaged { .. }
+            ReadError::Faulty(ref range) => {
+                Error::Corrupt { what: error.to_string(), entries: Some(range.first..=range.last) }
+            }
+            ReadError::Damaged(ref damage) => {
+                let entries = damage.indices.map(|(first, last)| first..=last);
+                Error::Corrupt { what: error.to_string(), entries }
+            }
+            ReadError::ValueDamaged { .. }
             | ReadError::CheckpointDamaged { .. }
-            | ReadError::NoCheckpoint { .. } => Error::Corrupt { what: error.to_string() },
+            | ReadError::NoCheckpoint { .. } => {
+                Error::Corrupt { what: error.to_string(), entries: None }
+            }
         }
     }
 }

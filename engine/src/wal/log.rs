@@ -19,7 +19,7 @@ use crate::disk::relay::{Claim, Relay};
 use crate::opening::open_read_only;
 use crate::segment::frame::record_bytes;
 use crate::segment::run::Run;
-use crate::{Engine, OnDamage, Report};
+use crate::{Engine, Report};
 
 mod checkpoints;
 pub(super) mod reads;
@@ -70,11 +70,7 @@ impl<D: Disk> SharedLog<D> {
         dir: &Path,
         options: &Options,
     ) -> Result<(SharedLog<D>, Report), Error> {
-        let for_engine = crate::Options {
-            on_damage: OnDamage::HandUp,
-            space_bytes_max: 0,
-            ..options.for_engine()
-        };
+        let for_engine = crate::Options { space_bytes_max: 0, ..options.for_engine() };
         let opened = open_read_only(disk, dir, for_engine, NODE)?;
         Ok((SharedLog::new(opened.engine, options, None, Box::new(|| 0)), opened.recovered.report))
     }
@@ -125,6 +121,10 @@ impl<D: Disk> SharedLog<D> {
     }
 
     pub(crate) fn sync(&self) -> Result<(), Error> {
+        if self.driver.is_refusing() {
+            // A truncation that has failed may still be queued.
+            self.await_truncation(&mut self.driver.lock())?;
+        }
         self.sync_upto(self.driver.commit.last())
     }
 
@@ -258,5 +258,7 @@ impl<D: Disk> SharedLog<D> {
     }
 }
 
+#[cfg(test)]
+mod damage_tests;
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,11 @@
 //! The options of a [`Wal`](super::Wal), and the engine's options that follow from them.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use super::Error;
 use crate::OnDamage;
+use crate::disk::offline::OfflineDisk;
 use crate::disk::open::Backend;
 use crate::keyring::Keyring;
 
@@ -17,7 +19,9 @@ use crate::keyring::Keyring;
 #[non_exhaustive]
 pub struct Options {
     /// The size of each log file: a multiple of 1 MiB, up to 1 GiB, and by default 64 MiB. It is
-    /// fixed when the log is created. An entry or an atomic batch can take almost a quarter of a
+    /// fixed when the log is created, and the default opens a log of any size.
+    ///
+    /// An entry or an atomic batch can take almost a quarter of a
     /// file. A new log has one file, and preallocates up to three free ones as it grows. It needs
     /// space for two files in order to reuse them, and a third is its reserve for a full disk.
     pub slot_bytes: u64,
@@ -57,6 +61,15 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Replaces the default file size with that of the log in `dir`, if there is one.
+    pub(super) fn for_directory(&self, dir: &Path) -> Options {
+        let is_default = self.slot_bytes == Options::default().slot_bytes;
+        let disk = is_default.then(|| OfflineDisk::for_lookups(dir).ok()).flatten();
+        // Opening reports a `META` that cannot be read.
+        let meta = disk.and_then(|disk| crate::read_meta(disk, dir).ok());
+        Options { slot_bytes: meta.map_or(self.slot_bytes, |meta| meta.slot_bytes), ..self.clone() }
+    }
+
     pub(super) fn validate(&self) -> Result<(), Error> {
         let bytes_min = self.slot_bytes.saturating_add(self.checkpoint_bytes).saturating_mul(5);
         if (1..bytes_min).contains(&self.space_bytes_max) {
@@ -86,7 +99,7 @@ impl Options {
             frame_bytes_max: 256 << 10,
             tail_bytes_max: 4 << 20,
             keeps_marks: true,
-            on_damage: OnDamage::RefuseAtEnd,
+            on_damage: OnDamage::HandUp,
             defers_verification: true,
             defers_replay: true,
             ..crate::Options::default()

@@ -41,6 +41,7 @@ mod wal_atomic;
 mod wal_durable;
 mod wal_metadata;
 mod wal_process;
+mod wal_queue;
 mod wal_read_only;
 mod wal_reads;
 mod wal_restarts;

@@ -143,7 +143,6 @@ fn reader_opens_a_log_whose_last_entry_is_corrupt() {
     on_backends(|dir, options| {
         append_upto(&Wal::open_with(dir, &options).unwrap(), 20);
         corrupt(dir, "seg", &payload(20));
-        assert!(matches!(Wal::open_with(dir, &options), Err(Error::Corrupt { .. })));
         inspect(dir, &options, |log| {
             assert!(log.last_index() == 20 && log.recovery_report().has_damage());
             let results: Vec<_> = log.entries(..).collect();

@@ -12,7 +12,8 @@ use crate::wal_support::{
     tell_parent,
 };
 
-/// Closes a log of three files, passes the newest one to `lose`, and expects a refusal to open.
+/// Closes a log of three files, passes the newest one to `lose`, and expects that the last entry
+/// is reported as corrupt.
 fn assert_lost_end_is_corrupt(lose: impl Fn(&Path, &Path)) {
     on_backends(|dir, options| {
         let wal = Wal::open_with(dir, &options).unwrap();
@@ -20,9 +21,10 @@ fn assert_lost_end_is_corrupt(lose: impl Fn(&Path, &Path)) {
         wal.close().unwrap();
         lose(dir, &find(&dir.join("seg"), &payload(800)).unwrap().0);
         let before = contents(&dir.join("seg"));
-        let result = Wal::open_with(dir, &options);
+        let opened = Wal::open_with(dir, &options);
+        assert!(opened.is_ok() || contents(&dir.join("seg")) == before, "a refusal has changed it");
+        let result = opened.and_then(|wal| wal.read(800));
         assert!(matches!(result, Err(Error::Corrupt { .. })), "{result:?}");
-        assert!(contents(&dir.join("seg")) == before, "a refused open has changed the log");
     });
 }
 
@@ -166,7 +168,7 @@ fn corrupt_entry_in_the_newest_file_fails_only_its_read() {
             assert!(last > 100 || wal.recovery_report().has_damage());
             for index in 51..=last {
                 match (index, wal.read(index)) {
-                    (60 | 70 | 90, read) => assert!(matches!(read, Err(Error::Corrupt { .. }))),
+                    (60 | 90, read) => assert!(matches!(read, Err(Error::Corrupt { .. }))),
                     (_, read) => assert!(read.expect("it is intact") == payload(index), "{index}"),
                 }
             }

@@ -122,7 +122,7 @@ fn iterator_ends_at_the_first_truncated_entry() {
 }
 
 #[test]
-fn corrupt_header_of_a_truncation_fails_the_open() {
+fn corrupt_header_of_a_truncation_brings_no_entry_back() {
     on_default_backend(|dir, options| {
         let wal = Wal::open_with(dir, &options).unwrap();
         sync_each_upto(&wal, 10);
@@ -134,8 +134,8 @@ fn corrupt_header_of_a_truncation_fails_the_open() {
         let is_truncation = |block: &[u8]| block.starts_with(b"HFRM") && block[80] < block[104];
         let block = fs::read(&path).unwrap().chunks(4_096).position(is_truncation).unwrap();
         overwrite(&path, 4_096 * block as u64, b"lost");
-        let result = Wal::open_with(dir, &options);
-        assert!(matches!(result, Err(Error::Corrupt { .. })), "{result:?}");
+        let wal = Wal::open_with(dir, &options).unwrap();
+        assert!(wal.recovery_report().has_damage() && checked_indices(&wal).into_iter().eq(1..=7));
     });
 }
 

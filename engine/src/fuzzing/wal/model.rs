@@ -54,6 +54,11 @@ impl Model {
         self.entries.len() as u64
     }
 
+    /// The lowest index for a checkpoint, a truncation or a reset.
+    pub(super) fn floor(&self) -> u64 {
+        self.checkpoint.max(self.discarded)
+    }
+
     /// The size of all payloads, including discarded ones.
     pub(super) fn bytes(&self) -> u64 {
         self.entries.iter().map(|entry| entry.payload.len() as u64).sum()
@@ -91,7 +96,7 @@ impl Model {
     /// Returns the log after a reset to `index`. The state of a new checkpoint comes from another
     /// history, whose last entries are `foreign`.
     pub(super) fn reset(&self, index: u64, foreign: Bytes) -> Model {
-        let mut model = self.truncated(index.saturating_sub(1).max(self.checkpoint));
+        let mut model = self.truncated(index.saturating_sub(1).max(self.floor()));
         model.entries.resize(position(index), Appended { payload: foreign, is_continued: false });
         Model { discarded: index, checkpoint: index, durable: index, ..model }
     }
@@ -105,7 +110,10 @@ impl Model {
         require(!self.is_continued(last), "an atomic batch is split")?;
         require(discarded >= self.discarded, "a discarded entry is back")?;
         require(checkpoint >= self.checkpoint, "a checkpoint is lost")?;
-        require((discarded..=last).contains(&checkpoint), "the log does not reach its checkpoint")?;
+        require(
+            checkpoint == 0 || (discarded..=last).contains(&checkpoint),
+            "the log does not reach its checkpoint",
+        )?;
         require(found.checkpoint.state == self.state_at(checkpoint), "a checkpoint has changed")?;
         let expected = &self.entries[position(discarded)..position(last)];
         let is_equal = expected.iter().map(|entry| &entry.payload).eq(&found.payloads);

@@ -8,7 +8,7 @@
 //! change of term, which usually means not at all.
 //!
 //! Invariant: if recovery sees a hole or a REPAIR record, it skips nothing, because the counterpart
-//! may be in any segment.
+//! may be in any segment. A [`crate::Wal`] has no REPAIR records.
 
 use std::collections::VecDeque;
 
@@ -72,7 +72,10 @@ impl Recovery<'_> {
             !scan.holes.is_empty()
                 || scan.records().iter().any(|record| matches!(record.kind, RecordKind::Repair(_)))
         };
-        if !segments.iter().any(is_damaged) || mutant::is(Mutant::DeferredDespiteDamage) {
+        let has_repairs = !self.input.keeps_marks;
+        if !(has_repairs && segments.iter().any(is_damaged))
+            || mutant::is(Mutant::DeferredDespiteDamage)
+        {
             return Ok(());
         }
         for at in 0..segments.len() {

@@ -1,6 +1,8 @@
 //! Replays holes (runs of corrupt frames): applies their effect on the log, as far as that effect
 //! is certain.
 
+use std::cmp::Ordering;
+
 use super::{RecoveredLog, Recovery, check_frame, replay_record};
 use crate::damage::{Check, Damage, Hole, HoleFate, Proof};
 use crate::error::OpenError;
@@ -9,6 +11,7 @@ use crate::mutant::{self, Mutant};
 use crate::segment::frame::{FrameExtent, FrameHeader, Record, RecordKind};
 use crate::segment::header::SegmentHeader;
 use crate::segment::scan::{Failure, Scan, ScannedHole};
+use crate::types::Position;
 
 impl Recovery<'_> {
     /// Applies the known effect of a run of corrupt frames to the log, and marks the entries lost
@@ -35,6 +38,13 @@ impl Recovery<'_> {
             replay_damaged_frame(&header, records, extent, log).map_err(|_| index_mismatch())?;
             log.index.end_damaged_frame(extent, found.clone());
         } else if !mutant::is(Mutant::HoleSkipped) {
+            let term = if hole.kept == 0 { 0 } else { hole.after.last.term };
+            let kept = Position { index: hole.kept, term };
+            match kept.index.cmp(&log.index.last().index) {
+                Ordering::Less => log.index.cut_after(kept).map_err(|_| index_mismatch())?,
+                Ordering::Equal => {}
+                Ordering::Greater => log.index.restart_after(kept),
+            }
             (hole.first_index()..=hole.after.last.index)
                 .for_each(|index| log.locations.push_faulty(index));
             log.index.append_lost_upto(hole.after.last, extent, found.clone());

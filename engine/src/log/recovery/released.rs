@@ -13,6 +13,9 @@
 //!
 //! If a segment is dropped, the log starts at the checkpoint.
 //!
+//! A [`crate::Wal`] records its start before it releases a segment, so none of this applies once it
+//! has a tail file. Before that, a `Wal` that has recorded a clean close drops no corrupt segment.
+//!
 //! In the last row, the first write of the slot's next segment may have been torn or lost, which
 //! leaves the old header in front of new bytes. Such a segment is therefore never deferred.
 //!
@@ -34,6 +37,9 @@ impl Recovery<'_> {
     /// `segment`.
     pub(super) fn reaches_sole_checkpoint(&self, segment: &Scanned) -> bool {
         let [only] = self.input.checkpoints else { return false };
+        if self.input.keeps_marks && self.input.tail.is_some() {
+            return false;
+        }
         let start = only.keeps_after;
         // A peer's checkpoint may contradict the log, so the log's term at its index is needed too.
         let reaches = if only.installed {
@@ -55,7 +61,8 @@ impl Recovery<'_> {
         let Some(header) = header else {
             return self.confirm_missing(successor.before.number).map(|()| None);
         };
-        if self.input.held.contains(&header.slot) {
+        let has_marked_trims = self.input.keeps_marks && self.input.closed_seq > 0;
+        if self.input.held.contains(&header.slot) || has_marked_trims {
             return self.scan_sealed(header, successor).map(Some);
         }
         let scanned = if mutant::is(Mutant::DeferredAfterFallback) {

@@ -38,7 +38,7 @@ impl<D: Disk> SharedLog<D> {
                 "the checkpoint at entry {index} is corrupt or missing, and a trim has discarded \
                  its fallback"
             );
-            return Err(Error::Corrupt { what });
+            return Err(Error::Corrupt { what, entries: None });
         }
         let Some(info) = state.engine.checkpoints().first().copied() else { return Ok(None) };
         let mut body = Vec::new();
@@ -161,7 +161,7 @@ impl<D: Disk> SharedLog<D> {
 
     /// Waits until superseded checkpoints are deleted, the log files that they needed are free, and
     /// the next checkpoint has all the space that it can get.
-    fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
+    pub(super) fn await_space(&self, state: &mut Guard<'_, D>) -> Result<(), Error> {
         // After a torn write, the engine keeps the newest log file until a new segment is open.
         if state.engine.lacks_next_slot() {
             state.engine.ensure_open_segment();

@@ -336,7 +336,7 @@ fn log_works_on_a_disk_with_space_for_three_files() {
         let log = &fixture.log;
         let append = |_: &usize| log.append(&[vec![7; 50_000]]).and_then(|_| log.sync()).is_ok();
         let count = (0..100).take_while(append).count();
-        assert!((10..30).contains(&count), "{count}");
+        assert!((5..30).contains(&count), "{count}");
         log.checkpoint(log.last_index(), b"state").unwrap();
         log.trim().unwrap();
     }
@@ -593,7 +593,7 @@ fn truncation_shortens_a_queued_atomic_batch() {
     assert_eq!(state.engine.queued_bytes(), record_bytes(1));
     let write = state.append((2..=9).map(|index| run(index, 1, LARGE)).collect());
     driver.await_write(&mut state, write).unwrap();
-    assert_eq!((driver.durable(), state.engine.status().frames), (9, 8));
+    assert_eq!((driver.durable(), state.engine.durable().1), (9, 8));
 }
 
 /// An entry that reuses a truncated index must not count as durable.

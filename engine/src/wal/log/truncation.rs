@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use super::SharedLog;
 use super::checkpoints::check_not_trimmed;
 use crate::disk::Disk;
+use crate::disk::relay::Claim;
 use crate::format::NUMBER_MAX;
 use crate::wal::Error;
 use crate::wal::commit::{Pause, TERM};
@@ -45,7 +46,11 @@ impl<D: Disk> SharedLog<D> {
             return Err(Error::StaleCheckpoint { index, newest });
         }
         let synced = self.sync_unless_full()?;
-        self.truncate_paused(&pause, synced.min(index.saturating_sub(1)).max(newest).max(start))?;
+        let last = synced.min(index.saturating_sub(1)).max(newest).max(start);
+        if index > newest {
+            self.check_room(&mut self.driver.lock(), body, last)?;
+        }
+        self.truncate_paused(&pause, last)?;
         let mut state = self.driver.lock();
         if index > newest {
             self.prepare_checkpoint(&mut state, body)?;
@@ -79,6 +84,11 @@ impl<D: Disk> SharedLog<D> {
             check_after_checkpoints(&self.driver.lock().engine, last)?;
             self.sync_unless_full()?;
             let mut state = self.driver.lock();
+            self.driver.run_until(&mut state, Claim::Nothing, |state| {
+                let has_room = state.engine.can_truncate(last);
+                let room = has_room.map(|has| if has { Ok(()) } else { Err(state.full()) });
+                state.missing_files().map(Err).or(room)
+            })??;
             check_after_checkpoints(&state.engine, last)?;
             state.append(pause.take());
             state.truncation = state.next_write();
@@ -92,6 +102,13 @@ impl<D: Disk> SharedLog<D> {
             self.reader.truncate_after(last);
         }
         self.await_truncation(&mut self.driver.lock())
+    }
+
+    /// Fails if a checkpoint of `body` would not fit, even without the entries after `last`.
+    fn check_room(&self, state: &mut Guard<'_, D>, body: &[u8], last: u64) -> Result<(), Error> {
+        self.await_space(state)?;
+        let may_fit = state.engine.checkpoint_may_fit(body.len() as u64, last);
+        if may_fit { Ok(()) } else { Err(state.full()) }
     }
 
     /// Waits until the last truncation or reset is durable.
