@@ -53,6 +53,7 @@ mod entries;
 mod growth;
 mod marks;
 mod meta;
+mod room;
 mod space;
 mod values;
 

@@ -451,7 +451,12 @@ impl Log {
 
     /// Returns the free bytes in the open segment, after the open frame.
     pub(crate) fn open_bytes_left(&self) -> u64 {
-        self.writer.bytes_left() - self.joined.as_ref().map_or(0, |_| BLOCK_BYTES as u64)
+        self.writer.bytes_left() - self.open_frame_bytes()
+    }
+
+    /// Returns the space that the open frame will take in its segment, or 0 if none is open.
+    pub(crate) fn open_frame_bytes(&self) -> u64 {
+        self.joined.as_ref().map_or(0, |_| BLOCK_BYTES as u64)
     }
 
     fn can_note(&self, has_ready_slot: bool) -> bool {

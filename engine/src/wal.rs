@@ -176,6 +176,22 @@ pub struct Checkpoint {
     pub state: Vec<u8>,
 }
 
+/// The size of a log and its remaining room, from [`Wal::space`].
+///
+/// Both count an entry as it is stored: 32 bytes and its payload, padded to a multiple of 16. Writes
+/// add headers and padding, and an entry that does not fit the rest of a file leaves that unused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Space {
+    /// The size of the entries from [`Wal::first_index`] on, synced or not. The directory is larger,
+    /// because it also holds checkpoints and preallocated files.
+    pub used_bytes: u64,
+    /// An estimate of how much the log can grow before appends give [`Error::Full`]. It allows for
+    /// [`space_bytes_max`](Options::space_bytes_max), the free space of the file system, and the
+    /// log's reserves. It is `None` if the log has no limit and the file system reports no size.
+    pub free_bytes: Option<u64>,
+}
+
 /// The iterator of [`Wal::entries`]. It ends after an error.
 pub struct Entries<'a>(AnyCursor<'a>);
 
@@ -316,6 +332,12 @@ impl Wal {
     /// Returns the index of the last durable entry, or 0 if there has been none.
     pub fn durable_index(&self) -> u64 {
         self.log.durable_index()
+    }
+
+    /// Returns the size of the log and its remaining room. The call asks the file system, so it
+    /// suits a periodic check better than each append.
+    pub fn space(&self) -> Space {
+        self.log.space()
     }
 
     /// Durably stores `state`, which contains the entries up to `index`, and discards the entries

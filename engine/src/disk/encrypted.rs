@@ -45,6 +45,10 @@ impl<D: Disk> Encrypted<D> {
         Encrypted { disk, encryption: None }
     }
 
+    pub(crate) fn inner(&self) -> &D {
+        &self.disk
+    }
+
     /// Encrypts all files from now on.
     ///
     /// Requires: no file is open, and no operation is in flight.

@@ -41,6 +41,10 @@ impl<D: Disk> Limited<D> {
         Limited { disk, bytes_max, bytes, used: 0, rejected, suspended, on_paths }
     }
 
+    pub(crate) fn inner(&self) -> &D {
+        &self.disk
+    }
+
     /// Returns whether `completion` is a failure due to missing files, and suspends its operation if
     /// so.
     fn suspends(&mut self, Completion { tag, result }: &Completion) -> bool {

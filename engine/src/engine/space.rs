@@ -395,12 +395,17 @@ impl<D: Disk> Engine<D> {
     /// Returns the size of the reserve for checkpoints. A checkpoint frees no space in a log with
     /// one slot, so the reserve grows with that slot.
     fn spare_bytes_needed(&self) -> u64 {
+        let bytes = self.spare_bytes_max();
+        let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
+        self.first_slot.sparse_bytes().map_or(bytes, |slot| bytes.min(slot / 2 + 2 * newest))
+    }
+
+    /// Returns the size of the reserve for checkpoints once the first slot is fully allocated.
+    pub(super) fn spare_bytes_max(&self) -> u64 {
         // After a trim, the next checkpoint of a `Wal` has a fallback again.
         let is_wal = self.log.options().keeps_marks;
         let retained = if is_wal { RETAINED_COUNT } else { self.retained.retained_count() };
-        let bytes = self.forecast.reserve_bytes(self.retained.infos(), retained);
-        let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
-        self.first_slot.sparse_bytes().map_or(bytes, |slot| bytes.min(slot / 2 + 2 * newest))
+        self.forecast.reserve_bytes(self.retained.infos(), retained)
     }
 
     pub(super) fn update_space_level(&mut self, events: &mut Vec<Event>) {

@@ -99,6 +99,11 @@ impl GroupCommit {
         self.queue.lock().last
     }
 
+    /// Returns the size that the queued entries will have in the log.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queue.lock().bytes
+    }
+
     /// Drains `runs` into the queue and returns their indices, unless more than `bytes_max` are queued already.
     ///
     /// If the call fails because of a pause, later requests complete only after that pause. A caller

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::commit::{Runs, WhenBusy};
 use super::driver::{Clock, Driver, Guard};
 use super::reader::Reader;
-use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options};
+use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options, Space};
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
 use crate::opening::open_read_only;
@@ -89,6 +89,15 @@ impl<D: Disk> SharedLog<D> {
 
     pub(crate) fn durable_index(&self) -> u64 {
         self.driver.durable()
+    }
+
+    pub(crate) fn space(&self) -> Space {
+        let engine = &mut self.driver.lock().engine;
+        let queued = self.driver.commit.queued_bytes() as u64;
+        Space {
+            used_bytes: engine.used_bytes() + queued,
+            free_bytes: engine.room_bytes().map(|bytes| bytes.saturating_sub(queued)),
+        }
     }
 
     pub(crate) fn append(

@@ -10,7 +10,7 @@ use engine::{Identity, Wal};
 
 use crate::wal_support::{
     append_upto, checked_indices, child_dir, corrupt, encrypted, isolated, kill_child_after,
-    on_backends, on_default_backend, payload, small, tell_parent,
+    limited, on_backends, on_default_backend, payload, small, tell_parent,
 };
 
 #[test]
@@ -330,6 +330,28 @@ fn crash_images_keep_synced_entries_and_checkpoints() {
     assert!(counters.trimmed > images / 10 && counters.read_only > images / 2, "{counters:?}");
     let outcomes = [counters.in_truncation, counters.in_reset, counters.in_metadata];
     assert!(outcomes.as_flattened().iter().all(|count| *count > 0), "{counters:?}");
+}
+
+/// Checks the calls that a queue uses for backpressure, on a real file system.
+#[test]
+fn producer_that_never_blocks_uses_about_the_reported_room() {
+    on_backends(|dir, options| {
+        let wal = Wal::open_with(dir, &limited(options, 8)).unwrap();
+        let room = wal.space().free_bytes.unwrap();
+        let mut refusals = 0;
+        let append = || match wal.try_append([[7; 16 << 10]]) {
+            Err(Error::WouldBlock) => {
+                refusals += 1;
+                wal.start_sync().wait()
+            }
+            result => result.map(drop),
+        };
+        let error = std::iter::repeat_with(append).find_map(Result::err).unwrap();
+        assert!(matches!(error, Error::Full) && refusals > 0, "{error}");
+        // The log still takes the entries that it had accepted before it became full.
+        let used = wal.space().used_bytes;
+        assert!(used.abs_diff(room) < 600 << 10, "{used} of {room} bytes");
+    });
 }
 
 /// Regression: each cached frame kept the memory of all its earlier versions, 8 KiB for each sync.

@@ -63,6 +63,10 @@ impl Disk for MovableDisk {
         self.disk.is_preallocated(file)
     }
 
+    fn unused_bytes(&self) -> Option<u64> {
+        self.disk.unused_bytes()
+    }
+
     fn health(&self) -> Health {
         Health { is_missing_files: self.is_missing.load(Ordering::Relaxed), ..Health::default() }
     }
@@ -605,6 +609,52 @@ fn queued_truncation_lowers_the_durable_index_at_once() {
     let engine = &mut fixture.log.driver.lock().engine;
     engine.truncate(u64::MAX, Position { index: 1, term: TERM });
     assert_eq!((engine.durable().0.index, engine.durable_index_kept()), (3, 1));
+}
+
+#[test]
+fn space_predicts_when_the_log_is_full() {
+    const PAYLOAD_BYTES: usize = 16 << 10;
+    let limited =
+        |mebibytes: u64| Fixture::new(&Options { space_bytes_max: mebibytes << 20, ..small() });
+    for fixture in [limited(6), limited(12), on_small_disk(1), on_small_disk(3), on_small_disk(9)] {
+        let log = &fixture.log;
+        for _ in 0..2 {
+            let mut reports = vec![log.space()];
+            while log.append(&[[7; PAYLOAD_BYTES]]).is_ok() {
+                reports.push(log.space());
+                log.sync().unwrap();
+                fixture.settle();
+            }
+            let full = log.space();
+            assert_eq!(full.free_bytes, Some(0));
+            let payloads = ((reports.len() - 1) * PAYLOAD_BYTES) as u64;
+            assert!((payloads..=payloads * 4 / 3).contains(&full.used_bytes), "{full:?}");
+            for space in reports {
+                let predicted = space.used_bytes + space.free_bytes.unwrap();
+                assert!(predicted.abs_diff(full.used_bytes) < 64 << 10, "{space:?}, {full:?}");
+            }
+            if fixture.log.driver.lock().engine.status().slots == 1 {
+                break;
+            }
+            log.checkpoint(log.last_index(), b"").and_then(|()| log.trim()).unwrap();
+            fixture.settle();
+            assert_eq!(log.space().used_bytes, 0);
+        }
+    }
+}
+
+#[test]
+fn space_counts_small_entries_before_and_after_their_sync() {
+    let fixture = Fixture::new(&small());
+    let space = || fixture.log.space();
+    assert_eq!(space(), Space { used_bytes: 0, free_bytes: None });
+    for index in 1..=3 {
+        fixture.append(1, 100);
+        assert_eq!(space().used_bytes, record_bytes(100) as u64);
+        fixture.log.sync().unwrap();
+        assert_eq!(space().used_bytes, 4_096);
+        fixture.log.trim_before(index + 1).unwrap();
+    }
 }
 
 /// Opens a log on a disk that has space for `files` log files.
