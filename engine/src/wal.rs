@@ -178,13 +178,14 @@ pub struct Checkpoint {
 
 /// The size of a log and its remaining room, from [`Wal::space`].
 ///
-/// Both count an entry as it is stored: 32 bytes and its payload, padded to a multiple of 16. Writes
-/// add headers and padding, and an entry that does not fit the rest of a file leaves that unused.
+/// Both count an entry as it is stored: 32 bytes and its payload, padded to a multiple of 16.
+/// Writes add headers and padding, and an entry that does not fit the rest of a file leaves that
+/// unused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Space {
-    /// The size of the entries from [`Wal::first_index`] on, synced or not. The directory is larger,
-    /// because it also holds checkpoints and preallocated files.
+    /// The size of the entries from [`Wal::first_index`] on, synced or not. The directory is
+    /// larger, because it also holds checkpoints and preallocated files.
     pub used_bytes: u64,
     /// An estimate of how much the log can grow before appends give [`Error::Full`]. It allows for
     /// [`space_bytes_max`](Options::space_bytes_max), the free space of the file system, and the

@@ -47,8 +47,8 @@ impl Queued {
 /// refers to the replacement.
 #[derive(Debug, Default)]
 pub(super) struct Replacements {
-    /// `queued` counts the entries, runs, truncations and resets ever queued, and `staged` those moved
-    /// from the queue into a disk write.
+    /// `queued` counts the entries, runs, truncations and resets ever queued, and `staged` those
+    /// moved from the queue into a disk write.
     queued: u64,
     staged: u64,
     /// The queued items that replace earlier entries. Each element is the item's queue number and

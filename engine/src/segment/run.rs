@@ -11,7 +11,8 @@ use crate::types::Position;
 /// The length and the checksum that precede each payload in memory.
 const PREFIX_BYTES: usize = 8;
 
-/// At least one entry of one term. The entries have the kind 0, and their locations are not tracked.
+/// At least one entry of one term. The entries have the kind 0, and their locations are not
+/// tracked.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     first: Position,
@@ -31,8 +32,8 @@ impl Run {
         let (mut entries, mut body_bytes) = (Vec::with_capacity(bytes), 0);
         for payload in payloads.iter().map(AsRef::as_ref) {
             let length = u32::try_from(payload.len()).expect("the payload fits a frame");
-            entries.extend_from_slice(&length.to_ne_bytes());
-            entries.extend_from_slice(&crc(payload).to_ne_bytes());
+            entries.extend_from_slice(&length.to_le_bytes());
+            entries.extend_from_slice(&crc(payload).to_le_bytes());
             entries.extend_from_slice(payload);
             body_bytes += record_bytes(payload.len());
         }
@@ -84,8 +85,8 @@ impl Run {
             let (length, after) = rest.split_first_chunk()?;
             let (checksum, after) = after.split_first_chunk()?;
             let payload;
-            (payload, rest) = after.split_at(u32::from_ne_bytes(*length) as usize);
-            let (at, checksum) = (Position { index, term }, Some(u32::from_ne_bytes(*checksum)));
+            (payload, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
+            let (at, checksum) = (Position { index, term }, Some(u32::from_le_bytes(*checksum)));
             Some(Row { kind: RECORD_ENTRY, entry_kind: 0, at, payload, checksum })
         })
     }

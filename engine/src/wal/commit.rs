@@ -104,10 +104,11 @@ impl GroupCommit {
         self.queue.lock().bytes
     }
 
-    /// Drains `runs` into the queue and returns their indices, unless more than `bytes_max` are queued already.
+    /// Drains `runs` into the queue and returns their indices, unless more than `bytes_max` are
+    /// queued already.
     ///
-    /// If the call fails because of a pause, later requests complete only after that pause. A caller
-    /// that retries after each request would otherwise spin.
+    /// If the call fails because of a pause, later requests complete only after that pause. A
+    /// caller that retries after each request would otherwise spin.
     pub(super) fn push(
         &self,
         runs: &mut Runs,
@@ -135,8 +136,8 @@ impl GroupCommit {
         Some(first..=queue.last)
     }
 
-    /// Requests a flush, and returns its notification. Also returns whether the request needs a turn
-    /// of the engine.
+    /// Requests a flush, and returns its notification. Also returns whether the request needs a
+    /// turn of the engine.
     pub(super) fn request(&self) -> (Durable, bool) {
         let mut queue = self.queue.lock();
         // The queue's lock keeps a truncation from changing the last index before it is registered.
@@ -205,8 +206,8 @@ impl GroupCommit {
     /// Returns the queued bytes at which a flush starts beside `running` others.
     ///
     /// Two flushes keep the device busy, and each further one costs a device flush. The second one
-    /// therefore waits for the mean size of the last two, which divides a steady set of writers into
-    /// halves. Any other waits for a whole frame.
+    /// therefore waits for the mean size of the last two, which divides a steady set of writers
+    /// into halves. Any other waits for a whole frame.
     fn further_bytes(&self, queue: &Queue, running: usize) -> usize {
         let mean = usize::midpoint(queue.recent_bytes[0], queue.recent_bytes[1]);
         let wanted = if running == 1 { mean } else { usize::MAX };

@@ -84,7 +84,8 @@ impl Wakers {
     }
 
     /// Waits until the call of every waker has begun, and lets the threads end. The caller may
-    /// itself be a waker, or hold a lock that a waker needs, so it cannot wait for the calls to end.
+    /// itself be a waker, or hold a lock that a waker needs, so it cannot wait for the calls to
+    /// end.
     ///
     /// Requires: the log is closed, so that no more wakers arrive.
     pub(super) fn close(self: &Arc<Self>) {
