@@ -210,8 +210,10 @@ impl Harness {
     /// Appends or syncs while another process has filled the disk.
     fn on_full_disk(&mut self, log: &Log, amount: Option<u8>) {
         self.device.set_capacity(Some(self.device.used_bytes()));
-        let write = |_| {
-            if let Some(payload) = amount.map(|amount| self.payload(56 * usize::from(amount))) {
+        let write = |round| {
+            // Some entries reach beyond the allocated part before it is asked to grow.
+            let bytes = |amount| usize::from(amount) * if round == 0 { 400 } else { 24 };
+            if let Some(payload) = amount.map(|amount| self.payload(bytes(amount))) {
                 log.append(&[&payload])?;
                 self.model().append(vec![payload], false);
             }

@@ -92,6 +92,26 @@ fn first_file_that_cannot_grow_makes_the_log_full() {
     }
 }
 
+#[test]
+fn entry_beyond_the_allocated_part_waits_for_space() {
+    let _deadline = kit::wait::Deadline::start();
+    let Some(disk) = SmallDisk::mount(16 << 20) else { return };
+    let (dir, large) = (disk.path().join("log"), vec![7; 1 << 20]);
+    let wal = Wal::open(&dir).unwrap();
+    sync_each_upto(&wal, 3);
+    disk.fill().unwrap();
+    assert!(matches!(wal.append(&large).and_then(|_| wal.sync()), Err(Error::Full)));
+    wal.set_metadata("vote").and_then(|()| wal.trim_before(2)).unwrap();
+    wal.truncate_after(2).and_then(|()| wal.close()).unwrap();
+
+    let wal = Wal::open(&dir).unwrap();
+    sync_each_upto(&wal, 3);
+    assert!(matches!(wal.append(&large).and_then(|_| wal.sync()), Err(Error::Full)));
+    disk.free().unwrap();
+    kit::wait::until("the log has space", || wal.sync().is_ok());
+    assert!(wal.read(4).unwrap() == large);
+}
+
 /// Each copy has holes where the original has reserved blocks or zeros, also within its last entry.
 #[test]
 fn sparse_copies_of_a_small_log_keep_their_entries_and_grow() {
