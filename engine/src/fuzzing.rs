@@ -23,6 +23,7 @@ mod script;
 mod slot_stats;
 mod snapshot;
 mod store;
+mod tail;
 mod wal;
 mod world;
 
@@ -33,6 +34,7 @@ pub use keyring::TestKeyring;
 pub use oracle::{Content, MARKED_KIND, Oracle, payload};
 pub use script::{run_script, run_script_cleaned, run_script_scrubbed};
 pub use store::store_ops;
+pub use tail::frame_in_tail;
 pub use wal::{WalCounters, wal_crash_images};
 pub use world::{IDENTITY, World, body_of, small_options};
 

@@ -17,7 +17,10 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use engine::disk::simulated::{OpKind, SimDisk};
-use engine::format::{BLOCK_BYTES, META_PATH, SEGMENT_HEADER_BYTES, slot_path};
+use engine::format::{
+    BLOCK_BYTES, META_PATH, SEGMENT_HEADER_BYTES, TAIL_PATH, TAIL_PLACE_BYTES, TAIL_PLACES,
+    slot_path,
+};
 use engine::{Dumped, FrameView, SegmentKind};
 use state::BitFlip;
 
@@ -69,6 +72,7 @@ impl Corrupter {
                 ctx.fault_budget.mark_persistent(node.id());
                 self.corrupt_file(node.disk(), META_PATH)
             }
+            Corruption::Tail => self.corrupt_tail(node, ctx),
             Corruption::Block => self.lose_block(node, ctx),
             Corruption::LostWrite | Corruption::StrayWrite => {
                 inject_bad_write(corruption, node, ctx)
@@ -168,6 +172,20 @@ impl Corrupter {
         }
         let path = self.random.pick(&checkpoints);
         self.corrupt_file(node.disk(), path)
+    }
+
+    /// Corrupts one record of the tail file, at a time when another record repeats its content.
+    fn corrupt_tail(&mut self, node: &Node, ctx: &mut Context) -> bool {
+        let engine = node.replica().map(replica::Replica::engine);
+        let is_confirmed = engine.is_some_and(|it| it.meta().has_tail_file() && it.is_idle());
+        if !is_confirmed || ctx.fault_budget.is_persistent(node.id()) {
+            return false;
+        }
+        // No inspection tells a corrupt record from a torn one, and a second one could lose data.
+        ctx.fault_budget.mark_persistent(node.id());
+        let offset = self.random.below(TAIL_PLACES) * TAIL_PLACE_BYTES as u64;
+        self.flip(node.disk(), TAIL_PATH, offset, 512);
+        true
     }
 
     fn corrupt_file(&mut self, disk: &SimDisk, path: &str) -> bool {

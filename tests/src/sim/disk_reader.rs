@@ -17,6 +17,9 @@ const FRAME_HEADER_BYTES: usize = 128;
 const RECORD_BYTES: usize = 32;
 const CHECKPOINT_BLOCK_BYTES: usize = 65_536;
 const CHECKPOINT_BLOCK_HEADER_BYTES: usize = 32;
+const TAIL_PLACE_BYTES: usize = 12_288;
+const TAIL_HEADER_BYTES: usize = 240;
+const PACKED: u64 = 2;
 const LOG_SEGMENT: u64 = 1;
 
 /// The contents of a data directory.
@@ -68,7 +71,7 @@ struct Segment {
 }
 
 /// Reads what would survive a power failure now. Frames (log writes) with a sequence number above
-/// `durable_seq` are ignored because they may be torn.
+/// `durable_seq` are ignored because they may be torn, except for the next one in the tail file.
 pub fn read(disk: &SimDisk, durable_seq: u64, is_encrypted: bool) -> Result<Found, String> {
     let mut segments = Vec::new();
     let mut found = Found::default();
@@ -93,6 +96,7 @@ pub fn read(disk: &SimDisk, durable_seq: u64, is_encrypted: bool) -> Result<Foun
             found.checkpoint = found.checkpoint.max(index);
         }
     }
+    let open_frame = open_frame(&content_of("seg/TAIL"), durable_seq + 1)?;
     // Each segment's header names the previous segment and the last valid frame (log write) in it.
     // Follow this chain back from the newest segment. Segments outside the chain are obsolete, and
     // frames after the last valid one were truncated. The chain may end at a missing segment,
@@ -108,8 +112,27 @@ pub fn read(disk: &SimDisk, durable_seq: u64, is_encrypted: bool) -> Result<Foun
         let describe = |error| format!("segment {}: {error}", segment.number);
         read_segment(segment, end, &mut found).map_err(describe)?;
     }
+    if let Some(block) = open_frame {
+        read_frame(&Bytes(&block), 0, &mut found).map_err(|error| format!("seg/TAIL: {error}"))?;
+    }
     found.last_index = found.last_index.max(found.checkpoint);
     Ok(found)
+}
+
+/// Returns the frame in the newest record of the tail file, if that is frame `seq`.
+fn open_frame(tail: &[u8], seq: u64) -> Result<Option<Vec<u8>>, String> {
+    let records = tail.chunks(TAIL_PLACE_BYTES).filter(|place| place.starts_with(b"HFTL"));
+    let newest = records.map(Bytes).max_by_key(|record| record.number(8, 8).ok());
+    let Some(record) = newest else { return Ok(None) };
+    let (head_bytes, payload_bytes) = (record.size(50, 2)?, record.size(52, 2)?);
+    if head_bytes == 0 || record.number(16, 8)? + 1 != seq {
+        return Ok(None);
+    }
+    let head_at = TAIL_HEADER_BYTES + record.size(48, 2)?;
+    let mut block = record.slice(head_at, head_bytes)?.to_vec();
+    block.resize(BLOCK_BYTES.saturating_sub(payload_bytes), 0);
+    block.extend(record.slice(head_at + head_bytes, payload_bytes)?);
+    Ok(Some(block))
 }
 
 /// Checks that a checkpoint has its header and its footer.
@@ -155,22 +178,25 @@ fn read_segment(segment: &Segment, end_seq: u64, found: &mut Found) -> Result<()
         if !belongs || bytes.number(at + 16, 8)? >= end_seq {
             break;
         }
-        (found.term, found.vote) = (bytes.number(at + 56, 8)?, bytes.number(at + 64, 8)?);
-        read_records(&bytes, at, found)?;
+        read_frame(&bytes, at, found)?;
         at += (FRAME_HEADER_BYTES + bytes.size(at + 40, 4)?).next_multiple_of(BLOCK_BYTES);
     }
     Ok(())
 }
 
-fn read_records(bytes: &Bytes<'_>, frame: usize, found: &mut Found) -> Result<(), String> {
+fn read_frame(bytes: &Bytes<'_>, frame: usize, found: &mut Found) -> Result<(), String> {
+    (found.term, found.vote) = (bytes.number(frame + 56, 8)?, bytes.number(frame + 64, 8)?);
+    let is_packed = bytes.number(frame + 55, 1)? == PACKED;
     let table = frame + FRAME_HEADER_BYTES;
     let count = bytes.size(frame + 52, 2)?;
-    let mut payload_at = table + count * RECORD_BYTES;
+    let mut taken = 0;
     for record in (0..count).map(|line| table + line * RECORD_BYTES) {
         let length = bytes.size(record, 4)?;
         let (index, term) = (bytes.number(record + 8, 8)?, bytes.number(record + 16, 8)?);
-        let entry = (term, digest(bytes.slice(payload_at, length)?));
-        payload_at = (payload_at + length).next_multiple_of(16);
+        let forwards = table + count * RECORD_BYTES + taken;
+        taken += length.next_multiple_of(16);
+        let at = if is_packed { (frame + BLOCK_BYTES).saturating_sub(taken) } else { forwards };
+        let entry = (term, digest(bytes.slice(at, length)?));
         match bytes.number(record + 24, 1)? {
             1 => {
                 // An entry record replaces the entry at its index and truncates all later entries.

@@ -29,7 +29,7 @@ use engine::disk::Disk;
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
 use raft::{Lane, LogIndex, Micros, NodeId, Raft};
-use state::{CAPACITY_LEVEL, Command, Origin, encode_command};
+use state::{CAPACITY_LEVEL, Command, Origin, RELEASE_0_2_LEVEL, encode_command};
 use support::condition::Description;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
@@ -100,8 +100,12 @@ impl DiskMonitor {
         applied: LogIndex,
         checkpointer: &mut Checkpointer,
     ) -> bool {
-        if cx.state.read().level() >= CAPACITY_LEVEL {
+        let level = cx.state.read().level();
+        if level >= CAPACITY_LEVEL {
             cx.engine.allow_returning_slots();
+        }
+        if level >= RELEASE_0_2_LEVEL {
+            cx.engine.add_tail_file(cx.now.0);
         }
         let is_short = cx.engine.is_short_of_slots();
         let is_estimated = self.expect_checkpoint(cx);
@@ -130,7 +134,7 @@ impl DiskMonitor {
     /// writes and may wait for a new log file, which must not count as a stall.
     pub(crate) fn check_progress(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         let status = cx.engine.status();
-        let done = status.durable_seq + status.prewrite_bytes;
+        let done = status.frames - status.in_flight as u64 + status.prewrite_bytes;
         if std::mem::replace(&mut self.progress, done) != done {
             cx.raft.disk_progressed();
         }

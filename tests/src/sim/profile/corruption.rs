@@ -11,6 +11,8 @@ pub enum Corruption {
     Checkpoint,
     /// Bits flip in `META`, the file that identifies the data directory.
     Meta,
+    /// Bits flip in one record of the tail file.
+    Tail,
     /// A block becomes unreadable: every read fails until the block is rewritten.
     Block,
     /// A disk write reports success and changes nothing.
@@ -29,11 +31,12 @@ pub enum Corruption {
 
 impl Corruption {
     /// Every corruption type with its relative weight.
-    pub const ALL: [(Corruption, u32); 11] = [
+    pub const ALL: [(Corruption, u32); 12] = [
         (Corruption::Frames, 24),
         (Corruption::Segment, 3),
         (Corruption::Checkpoint, 8),
         (Corruption::Meta, 2),
+        (Corruption::Tail, 8),
         (Corruption::Block, 8),
         (Corruption::LostWrite, 6),
         (Corruption::StrayWrite, 6),
@@ -50,6 +53,7 @@ impl Corruption {
             Corruption::Segment => "rotten-segment",
             Corruption::Checkpoint => "rotten-checkpoint",
             Corruption::Meta => "rotten-meta",
+            Corruption::Tail => "rotten-tail",
             Corruption::Block => "lost-block",
             Corruption::LostWrite => "lost-write",
             Corruption::StrayWrite => "stray-write",
@@ -68,6 +72,7 @@ impl Corruption {
                 | Corruption::Segment
                 | Corruption::Checkpoint
                 | Corruption::Meta
+                | Corruption::Tail
                 | Corruption::Block
         )
     }

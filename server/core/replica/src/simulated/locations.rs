@@ -13,7 +13,7 @@ use engine::bytes_reader::Cursor;
 use engine::disk::Disk;
 use engine::disk::simulated::SimDisk;
 use engine::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, FRAME_MAGIC, slot_path};
-use engine::fuzzing::TestKeyring;
+use engine::fuzzing::{TestKeyring, frame_in_tail};
 use engine::{Location, ValueRequest};
 use state::{ChangeRef, Run, State, ValueRef};
 
@@ -29,6 +29,8 @@ pub struct LocationChecker {
     free: Vec<u32>,
     /// The end of the frames in each slot that this process has taken. Older data may follow.
     ends: BTreeMap<u32, u64>,
+    /// The place and the content of the frame that only the tail file holds.
+    open_frame: Option<(Location, Vec<u8>)>,
     /// The reads that wait until the applied entries are durable.
     due_reads: Option<Reads>,
     /// The index of the newest checkpoint after the last turn; `None` before the first turn.
@@ -55,8 +57,18 @@ struct RunSlots {
 impl LocationChecker {
     /// Creates the checker of a process on `disk`, which a [`TestKeyring`] may encrypt.
     pub fn new(disk: SimDisk, is_encrypted: bool) -> LocationChecker {
-        let (salts, free, ends, due_reads, checkpoint, runs) = Default::default();
-        LocationChecker { disk, is_encrypted, salts, free, ends, due_reads, checkpoint, runs }
+        let (salts, free, ends, open_frame, due_reads, checkpoint, runs) = Default::default();
+        LocationChecker {
+            disk,
+            is_encrypted,
+            salts,
+            free,
+            ends,
+            open_frame,
+            due_reads,
+            checkpoint,
+            runs,
+        }
     }
 
     /// Checks the replica after each turn. Unless the disk `is_intact`, a value may be unreadable.
@@ -88,6 +100,7 @@ impl LocationChecker {
         let reads = self.due_reads.take_if(|_| is_durable && is_intact);
         if has_changed || reads.is_some() {
             self.update_ends();
+            self.open_frame = frame_in_tail(&self.disk, engine.meta(), engine.durable().1 + 1);
             self.check_items(&state, reads == Some(Reads::NewRunsAndState))?;
             self.check_runs(&state, reads.is_some())?;
         }
@@ -222,8 +235,10 @@ impl LocationChecker {
         let (slot, offset) = (location.slot(), location.offset() - skipped);
         let start = usize::try_from(skipped).expect("a block is small") + key.len();
         let end = start + *value_bytes as usize;
-        let blocks = self.read_blocks(slot, offset, end);
-        let is_in_segment = self.ends.get(&slot).is_none_or(|end| offset < *end);
+        let is_here = |(at, _): &&(Location, _)| (at.slot(), at.offset()) == (slot, offset);
+        let open = self.open_frame.as_ref().filter(is_here).filter(|_| end <= BLOCK_BYTES);
+        let blocks = open.map_or_else(|| self.read_blocks(slot, offset, end), |it| it.1.clone());
+        let is_in_segment = open.is_some() || self.ends.get(&slot).is_none_or(|end| offset < *end);
         if is_in_segment
             && blocks[..start].ends_with(key)
             && engine::crc(&blocks[start..end]) == *checksum
