@@ -17,7 +17,8 @@ use parking_lot::{Mutex, RwLock};
 use super::{Report, WRITERS, disk_error};
 use crate::sim::random::Random;
 
-const WEIGHTS: [(Call, u32); 7] = [
+const WEIGHTS: [(Call, u32); 8] = [
+    (Call::Trickle, 8),
     (Call::Sync, 120),
     (Call::StartSync, 20),
     (Call::SetMetadata, 10),
@@ -28,8 +29,15 @@ const WEIGHTS: [(Call, u32); 7] = [
 ];
 /// Under load, another thread's sync soon hides a missing flush. So every second cut directly
 /// follows the next of these calls, while the writers are paused.
-const LAST_CALLS: [Call; 6] =
-    [Call::Truncate, Call::Reset, Call::Trim, Call::SetMetadata, Call::StartSync, Call::Checkpoint];
+const LAST_CALLS: [Call; 7] = [
+    Call::Trickle,
+    Call::Truncate,
+    Call::Reset,
+    Call::Trim,
+    Call::SetMetadata,
+    Call::StartSync,
+    Call::Checkpoint,
+];
 /// This many of the largest payloads just fit in an atomic batch.
 const BATCH_ENTRIES_MAX: u64 = 32;
 /// The largest distance of a truncation or a reset from the end of the log, in entries.
@@ -39,6 +47,8 @@ const REWRITE_DISTANCE_MAX: u64 = 50;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Call {
     Sync,
+    /// Syncs small entries one by one, while the other writers wait.
+    Trickle,
     /// Syncs an atomic batch in the background.
     StartSync,
     SetMetadata,
@@ -175,7 +185,7 @@ impl Ledger {
 
     fn write(&self, wal: &Wal, random: &mut Random) -> Result<(), Error> {
         let call = random.weighted(&WEIGHTS);
-        if matches!(call, Call::Truncate | Call::Reset) {
+        if matches!(call, Call::Trickle | Call::Truncate | Call::Reset) {
             let _exclusive = self.gate.write();
             self.call(wal, call, random)
         } else {
@@ -189,6 +199,9 @@ impl Ledger {
         self.model.lock().failure.clone().map_or(Ok(()), Err)?;
         let result = match call {
             Call::Sync => self.sync(wal, random.number()).map(drop),
+            Call::Trickle => (0..random.within(&(1..=40))).try_for_each(|_| {
+                self.sync(wal, 1_000 * random.below(1 << 50) + random.below(30)).map(drop)
+            }),
             Call::StartSync => self.start_sync(wal, random),
             Call::SetMetadata => self.set_metadata(wal, random.number()),
             Call::Checkpoint | Call::Trim => self.checkpoint(wal, random.number(), call),
@@ -253,7 +266,7 @@ impl Ledger {
         }
         raise(&mut self.model.lock().checkpoint, index);
         if call == Call::Trim {
-            wal.trim()?;
+            if seed.is_multiple_of(2) { wal.trim() } else { wal.trim_before(index + 1) }?;
             raise(&mut self.model.lock().first, index + 1);
         }
         Ok(())
