@@ -25,7 +25,9 @@ use crate::segment::frame::{
 };
 use crate::segment::header::{FirstBlock, SegmentHeader, ValidEnd};
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::open_frame::{FrameVersion, OpenFrame};
 use crate::segment::{commit_mark, start_mark};
+use crate::tail::{Marks, TailRecord};
 use crate::types::{Append, CheckpointInfo, Entry, HardState, Identity, Meta, Position};
 use crate::values::batch::{ValueBatch, values_in};
 
@@ -152,6 +154,68 @@ fn segment_header_matches_golden_bytes() {
     check("segment-header.bin", &block);
     let head = SegmentHeader::classify(&block, LOG_ID, 3, SLOT_BYTES);
     assert_eq!(head, FirstBlock::Segment(segment_header()));
+}
+
+#[test]
+fn segment_header_with_a_truncation_and_a_copy_matches_golden_bytes() {
+    let truncated = Some((Position { index: 19, term: 3 }, 31));
+    let header = SegmentHeader {
+        before: ValidEnd { truncated, ..segment_header().before },
+        number: 9,
+        slot: 1,
+        ..segment_header()
+    };
+    let mut block = vec![0xFF; SEGMENT_HEADER_BYTES];
+    header.encode_into(Some(&segment_header()), &mut block);
+    check("segment-header-copy.bin", &block);
+    assert_eq!(SegmentHeader::classify(&block, LOG_ID, 1, SLOT_BYTES), FirstBlock::Segment(header));
+    assert_eq!(SegmentHeader::copy_in(&block), Some(segment_header()));
+}
+
+/// Returns a version of an open frame with two entries.
+fn open_frame() -> FrameVersion {
+    let mut frame = OpenFrame::default();
+    for (index, payload) in [(13, "hello"), (14, "world")] {
+        frame.push(&Staged::Entry(Entry { index, term: 3, kind: 1, payload: payload.into() }));
+    }
+    let last = Position { index: 14, term: 3 };
+    let header = FrameHeader { replaces: false, first_index: 13, last, ..frame_header() };
+    frame.encode(LogTag::of(LOG_ID), header, 12)
+}
+
+#[test]
+fn packed_frame_matches_golden_bytes() {
+    let FrameVersion { header, block, .. } = open_frame();
+    check("packed-frame.bin", block.as_slice());
+    let records = decode_records(&header, block.as_slice()).unwrap();
+    let starts: Vec<_> = records.iter().map(|record| (record.start, record.is_intact)).collect();
+    assert_eq!(starts, [(BLOCK_BYTES - 16, true), (BLOCK_BYTES - 32, true)]);
+}
+
+#[test]
+fn tail_record_matches_golden_bytes_and_its_documented_layout() {
+    let (start, segment) = (Position { index: 5, term: 1 }, Some(segment_header()));
+    let marks = Marks { start, checkpoint: 8, segment, metadata: "vote".into() };
+    let record = TailRecord { version: 90, durable_seq: 40, marks, frame: Some(open_frame()) };
+    let (tag, mut bytes) = (LogTag::of(LOG_ID), vec![0xFF; record.bytes()]);
+    record.encode_into(tag, &mut bytes);
+    check("tail-record.bin", &bytes);
+    let decoded = TailRecord::decode(tag, &bytes, 0).unwrap();
+    assert_eq!((decoded.version, decoded.marks), (90, record.marks));
+    assert_eq!(decoded.frame.unwrap().block.as_slice(), open_frame().block.as_slice());
+    let checked = &bytes[8..TAIL_HEADER_BYTES + 4 + 208 + 32];
+    let fields = [
+        ("checksum", u128::from(crc(&[&LOG_ID.to_le_bytes(), checked].concat()))),
+        ("version", 90),
+        ("durable_seq", 40),
+        ("log_start_index", 5),
+        ("log_start_term", 1),
+        ("checkpoint", 8),
+        ("metadata_bytes", 4),
+        ("head_bytes", 208),
+        ("payload_bytes", 32),
+    ];
+    check_table(&tables()[7], &bytes[..TAIL_HEADER_BYTES], &TAIL_MAGIC, &fields);
 }
 
 #[test]
@@ -376,6 +440,9 @@ fn check_table(table: &[Row], bytes: &[u8], magic: &[u8], fields: &[(&str, u128)
         let found = &bytes[*offset..end];
         match field.as_str() {
             "–" => assert!(found.iter().all(|byte| *byte == 0), "at {offset}"),
+            "before_header" | "segment_header" => {
+                assert_eq!(*size, SEGMENT_FIELDS_BYTES);
+            }
             "wrapped_key" => {
                 let expected = fields.next().filter(|(name, _)| *name == "wrapped_key").unwrap().1;
                 assert_eq!(found, [u8::try_from(expected).unwrap(); WRAPPED_KEY_BYTES]);
@@ -480,6 +547,9 @@ fn documented_segment_header_layout_matches_code() {
         ("log_start_index", 5),
         ("log_start_term", 1),
         ("prev_replaced_seq", 33),
+        ("before_last_index", 0),
+        ("before_last_term", 0),
+        ("before_replaced_seq", 0),
     ];
     check_table(&tables()[1], &block, &SEGMENT_MAGIC, &versioned(&block, &fields));
 }
@@ -588,6 +658,7 @@ fn documented_sizes_and_constants_match_code() {
         CHECKPOINT_HEADER_BYTES,
         CHECKPOINT_BLOCK_HEADER_BYTES,
         CHECKPOINT_HEADER_BYTES,
+        TAIL_HEADER_BYTES,
     ];
     assert_eq!(ends, expected);
     let document = document();
