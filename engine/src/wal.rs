@@ -19,8 +19,9 @@
 //!   entry that was appended before a successful [`Wal::sync`] began, and all or nothing of each
 //!   [atomic batch](Wal::append_atomic).
 //! - A read returns only durable entries, and verifies the checksums of those from the disk.
-//! - A corrupt entry fails only its own read. Opening fails if the end of the log is corrupt or
-//!   missing, or if corruption hides the order of files or a truncation.
+//! - Corruption fails only the reads of the entries that it touches, and never moves
+//!   [`Wal::first_index`]. Opening fails only if a file that the log needs is missing, or if
+//!   corruption hides the end of the log.
 //! - Corruption gives [`Error::Corrupt`], and is never mistaken for the end of the log. The
 //!   exception is the last write before a crash: for about 5 ms, until a later write confirms it,
 //!   its corruption looks like a torn write. [`Wal::close`] also records the end outside the log
@@ -94,12 +95,12 @@
 //! # Threads and processes
 //!
 //! Threads that sync at the same time share one durable write (group commit). One of them makes the
-//! system call, and the others wait for it. A background thread allocates files, writes
-//! checkpoints and reads ahead, through io_uring where that is available. A second thread,
-//! which starts on demand, calls the wakers of async tasks.
+//! system call, and the others wait for it. A background thread allocates files and writes
+//! checkpoints, through io_uring where that is available. A second thread, which starts on demand,
+//! calls the wakers of async tasks.
 //!
 //! Both threads block all signals except faults, and the log interrupts no other thread. A new log
-//! takes 9 descriptors, and one more for each further file and checkpoint. In a forked process,
+//! takes 10 descriptors, and at most 16 of its log files are open for writing. In a forked process,
 //! blocking calls fail with [`Error::Io`], and dropping the log does nothing.
 //!
 //! This module is a stable interface: later releases keep its names, and open its directories.
@@ -224,7 +225,7 @@ impl Wal {
     }
 
     /// Opens an existing log for reading. The call modifies nothing, so it works on a read-only
-    /// mount, and it also opens a log whose last entry is corrupt. Of the `options`, it uses only
+    /// mount, and it also opens a log that lacks one of its files. Of the `options`, it uses only
     /// the keyring and those of the entry index.
     ///
     /// Several readers can have a directory open, but not together with a `Wal`.
@@ -276,8 +277,8 @@ impl Wal {
 
     /// Waits until every entry that any thread has appended so far is durable.
     ///
-    /// After [`Error::Full`], the entries stay queued. Take a checkpoint at [`Wal::durable_index`],
-    /// trim the log, and sync again.
+    /// After [`Error::Full`], the entries stay queued. Discard durable entries with
+    /// [`Wal::trim_before`], or with a checkpoint and a trim, and sync again.
     pub fn sync(&self) -> Result<(), Error> {
         self.own_log()?.sync()
     }
@@ -351,7 +352,8 @@ impl Wal {
         self.own_log()?.checkpoint(index, state)
     }
 
-    /// Returns the newest intact checkpoint, if there is one.
+    /// Returns the newest intact checkpoint, if there is one. If the log has lost every checkpoint
+    /// from which it could continue, the call gives [`Error::Corrupt`] until the next checkpoint.
     pub fn last_checkpoint(&self) -> Result<Option<Checkpoint>, Error> {
         self.own_log()?.last_checkpoint()
     }
@@ -380,9 +382,9 @@ impl Wal {
     /// contains one of them.
     ///
     /// The call also works on a full log of at least three files, where it drops the entries that
-    /// could not be synced. Only a later checkpoint frees the space of removed entries. After an
-    /// error, the entries may be removed but not durably; repeat the call.
-    /// Release 0.1.5 cannot open a log that has been truncated.
+    /// could not be synced. It frees the files that hold only removed entries. After
+    /// [`Error::Full`], either nothing has changed, or the truncation is queued and every sync fails
+    /// until it is durable.
     pub fn truncate_after(&self, last: u64) -> Result<(), Error> {
         self.own_log()?.truncate_after(last)
     }

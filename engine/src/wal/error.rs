@@ -25,7 +25,7 @@ const DESCRIPTORS: u8 = 4;
 #[non_exhaustive]
 pub enum Error {
     /// Data that had been durable is corrupt or missing. The log has changed nothing. Restore the
-    /// directory from a copy.
+    /// directory from a copy, or skip or remove the corrupt entries.
     #[error("{what}")]
     Corrupt {
         /// The place and the kind of the corruption.

@@ -21,9 +21,9 @@ pub struct Options {
     /// The size of each log file: a multiple of 1 MiB, up to 1 GiB, and by default 64 MiB. It is
     /// fixed when the log is created, and the default opens a log of any size.
     ///
-    /// An entry or an atomic batch can take almost a quarter of a
-    /// file. A new log has one file, and preallocates up to three free ones as it grows. It needs
-    /// space for two files in order to reuse them, and a third is its reserve for a full disk.
+    /// An entry or an atomic batch can take almost a quarter of a file. A new log has one sparse
+    /// file, and preallocates up to three free ones as it grows. It needs space for two files in
+    /// order to reuse them, and a third is its reserve for a full disk.
     pub slot_bytes: u64,
     /// The limit on the total size of the files, at least five times the sum of `slot_bytes` and
     /// `checkpoint_bytes`. The default, 0, means no limit.

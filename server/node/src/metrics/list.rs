@@ -244,14 +244,14 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_wal_frames_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Frames written to the Raft log. Each frame is one durable write",
+        help: "Durable writes of the Raft log: frames, and versions of the open frame",
         read: |snapshot| from_report(snapshot, |report| report.engine.frames),
     },
     Metric {
         name: "holdfast_wal_bytes_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Bytes written to the Raft log, including headers and padding",
+        help: "Bytes written to the log files, including headers and padding",
         read: |snapshot| from_report(snapshot, |report| report.engine.frame_bytes),
     },
     Metric {
