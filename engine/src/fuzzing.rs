@@ -40,10 +40,11 @@ pub use world::{IDENTITY, World, body_of, small_options};
 
 /// Fuzz target for log recovery. The first byte selects whether the rest is a list of byte patches
 /// to log files, or a script of writes and crashes. After a `W`, the script runs on a
-/// [`Wal`](crate::Wal).
+/// [`Wal`](crate::Wal). After a `T`, the patches also apply to a tail file.
 pub fn log_recover(data: &[u8]) {
     match data.split_first() {
         Some((b'W', rest)) => wal::run(rest),
+        Some((b'T', rest)) => image::recover_patched_tail(rest),
         Some((mode, rest)) if mode % 2 == 0 => image::recover_patched(rest),
         Some((mode, rest)) if mode & 2 != 0 => run_script_cleaned(rest),
         Some((_, rest)) => run_script(rest),

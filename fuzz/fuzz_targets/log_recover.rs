@@ -1,6 +1,6 @@
-//! Fuzzes log recovery with patched log files, or with a script of writes and power losses checked
-//! by an oracle, optionally with garbage collection or through `Wal`. Recovery must not panic,
-//! invent data or lose an acknowledged write.
+//! Fuzzes log recovery with patched log and tail files, or with a script of writes and power losses
+//! checked by an oracle, optionally with garbage collection or through `Wal`. Recovery must not
+//! panic, invent data or lose an acknowledged write.
 //!
 //! `engine/tests/log/corpus.rs` replays the committed corpus.
 
