@@ -71,6 +71,7 @@ pub(crate) trait Slots {
 
 /// The inputs to log recovery other than the log files themselves.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct RecoveryInput<'a> {
     /// The directory name used in error messages.
     pub(crate) dir: &'a str,

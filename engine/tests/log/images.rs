@@ -43,7 +43,6 @@ fn crash_images_keep_acknowledged_writes() {
     assert!(counters.points_in_open > 50, "{counters:?}");
     assert!(counters.points_exhausted > counters.points / 2, "{counters:?}");
     assert!(counters.torn > 1_000, "{counters:?}");
-    assert!(counters.replaced > 0, "{counters:?}");
     assert!(counters.cut_in_open > 500 && counters.values_read > 500, "{counters:?}");
 }
 
@@ -64,6 +63,13 @@ fn crash_images_with_cleaner_keep_all_checkpoint_values() {
     assert!(counters.fallbacks > counters.images / 2, "{counters:?}");
     assert!(counters.deferred > counters.images / 20, "{counters:?}");
     assert!(counters.values_reused > counters.scenarios / 2, "{counters:?}");
+}
+
+/// Runs the scenarios that install snapshots, with one image of every crash point.
+#[test]
+fn crash_images_during_installs_keep_the_old_log_or_the_snapshot() {
+    let counters = try_fallbacks((7_000..).step_by(4), images() / 8);
+    assert!(counters.replaced > 10, "{counters:?}");
 }
 
 /// Runs the scenarios that return log files, with one image of every crash point.
