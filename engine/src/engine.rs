@@ -170,8 +170,7 @@ impl<D: Disk> Engine<D> {
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
-        let mut warming =
-            Warming::new(reader.shared_segments(), log.options(), log.open_segment().copied());
+        let mut warming = Warming::new(reader.shared_segments(), log.options(), log.open_segment());
         for (slot, copy) in copies {
             warming.adopt(slot, copy);
         }

@@ -36,10 +36,11 @@ use crate::log::recovery::RecoveredLog;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
-use crate::segment::frame::{LogTag, Staged, record_bytes};
+use crate::segment::frame::{LogTag, Staged};
 use crate::segment::header::Segment;
 use crate::segment::kind::SegmentKind;
 use crate::segment::recent::{RecentFrames, SharedFrames};
+use crate::segment::row::record_bytes;
 use crate::segment::run::Run;
 use crate::segment::scan::{FrameRun, Scan};
 use crate::segment::slots::Purpose;
@@ -190,7 +191,7 @@ impl Log {
         let open = chain.pop_back_if(|_| is_resumable);
         let (kind, shared) = (SegmentKind::Log, Arc::clone(&recent));
         let writer = SegmentWriter::new(kind, log_id, options.slot_bytes, epoch + 1, shared);
-        let writer = writer.resume(last_seq, prev, open);
+        let writer = writer.resume(last_seq, prev, open.as_ref());
         if let Some(frame) = &recovered.restored {
             recent.write().push_written(frame.header, &frame.block, 0);
         }

@@ -79,6 +79,7 @@ struct Pass {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the scrubber has only one")]
 enum Target {
     Segment { slot: u32, salt: u64, check: SegmentCheck },
     Checkpoint { index: u64, check: CheckpointCheck },
@@ -225,7 +226,7 @@ impl Pass {
     fn next_target(&mut self, context: &Context<'_>) -> Option<Target> {
         let Context { meta, slots, .. } = context;
         if let Some(slot) = self.slots.find(|slot| slots.is_immutable(*slot)) {
-            let check = SegmentCheck::new(meta, slot, slots.sealed_in(slot));
+            let check = SegmentCheck::new(meta, slot, slots.sealed_in(slot).as_ref());
             return Some(Target::Segment { slot, salt: slots.salt(slot), check });
         }
         let kept = context.retained.first_from(self.next_index)?;

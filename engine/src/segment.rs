@@ -6,7 +6,7 @@
 //!                                                              surplus, returning,
 //!                                                              first_slot
 //! segment   one use of a slot: a header and frames             header, reader
-//! frame     one durable write: a header and records            frame, run, writer, recent
+//! frame     one durable write: a header and records            frame, row, run, writer, recent
 //! ```
 //!
 //! This layer knows records, but not their meaning for the log.
@@ -23,6 +23,7 @@ pub(crate) mod read_buffer;
 pub(crate) mod reader;
 pub(crate) mod recent;
 mod returning;
+pub(crate) mod row;
 pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod slots;

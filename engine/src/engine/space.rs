@@ -264,7 +264,7 @@ impl<D: Disk> Engine<D> {
     /// the slots that hold its values.
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
-        sealed.for_each(|segment| self.slots.seal(segment));
+        sealed.for_each(|segment| self.slots.seal(&segment));
         let lacks_slot = self.log.needs_segment() && self.slots.is_exhausted();
         let has_changed = self.log.release_segments(lacks_slot)
             | self.values.release_segments(self.retained.oldest_capture_seq())

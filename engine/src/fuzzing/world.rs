@@ -57,6 +57,7 @@ pub const IDENTITY: Identity = Identity { node: 1, incarnation: 11, log_id: 0x51
 
 /// A test harness: an engine, its simulated disk, and an oracle that tracks what recovery must
 /// find.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct World {
     /// The simulated device, which survives process restarts.
     pub disk: SimDisk,

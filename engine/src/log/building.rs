@@ -288,7 +288,7 @@ impl Log {
             hard_state: self.hard_state,
             log_start: self.index.start(),
         };
-        self.writer.open(slot, self.number, self.random.nonzero(), carried);
+        self.writer.open(slot, self.number, self.random.nonzero(), &carried);
         self.consumed_bytes += SEGMENT_HEADER_BYTES as u64;
     }
 

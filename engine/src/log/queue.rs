@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::segment::frame::record_bytes;
+use crate::segment::row::record_bytes;
 use crate::segment::run::Run;
 use crate::types::{Entry, HardState, Position};
 

@@ -49,6 +49,7 @@ enum Step {
 
 /// The state of an [`Update`] after a completion.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a temporary, which need not be allocated")]
 pub(crate) enum Progress {
     Continuing(Update),
     Durable(Meta, Option<TailFile>),

@@ -58,7 +58,7 @@ impl<'a> Table<'a> {
     fn guess(rows: &'a [Row], term: u64) -> Option<Table<'a>> {
         let first = Position { index: decode_row(rows.first()?, 0)?.at.index, term };
         let all = Table { rows, first, payload_bytes: None, packings: &[false, true] };
-        let count = (0..).take_while(|number| all.record(*number).is_some()).count();
+        let count = (0..rows.len()).take_while(|number| all.record(*number).is_some()).count();
         Some(Table { rows: rows.get(..count)?, ..all })
     }
 

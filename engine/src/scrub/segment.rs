@@ -55,8 +55,8 @@ enum State {
 }
 
 impl SegmentCheck {
-    pub(super) fn new(meta: &Meta, slot: u32, known: Option<Segment>) -> SegmentCheck {
-        let known = known.filter(|_| !mutant::is(Mutant::ScrubTakesBadFrameForEnd));
+    pub(super) fn new(meta: &Meta, slot: u32, known: Option<&Segment>) -> SegmentCheck {
+        let known = known.copied().filter(|_| !mutant::is(Mutant::ScrubTakesBadFrameForEnd));
         SegmentCheck {
             tag: LogTag::of(meta.log_id),
             log_id: meta.log_id,
@@ -216,7 +216,7 @@ impl SegmentCheck {
     /// Runs the final checks once the whole segment has been read.
     fn end(&mut self, found: &mut Vec<Damage>) {
         match self.known {
-            Some(segment) => found.extend(self.wrong_end(segment)),
+            Some(segment) => found.extend(self.wrong_end(&segment)),
             // The segment's end is unknown, so the invalid frames still pending are not proven to
             // have been durable and are not reported. Report only an unreadable block at or after
             // them, which might hide the proof.
@@ -228,7 +228,7 @@ impl SegmentCheck {
 
     /// Checks that `segment` ends on disk with the frame that the engine last wrote to it. Returns
     /// the corruption if it does not.
-    fn wrong_end(&self, segment: Segment) -> Option<Damage> {
+    fn wrong_end(&self, segment: &Segment) -> Option<Damage> {
         let State::Frames(reader) = &self.state else { return None };
         let (last_seq, last) = reader.last();
         let is_right = (last_seq, last.crc) == (segment.last_seq, segment.last.crc);

@@ -56,7 +56,7 @@ fn image(slot_bytes: u64, payloads: &[usize]) -> Image {
 }
 
 impl Image {
-    fn check(&self, known: Option<Segment>, bytes: &[u8]) -> Vec<Damage> {
+    fn check(&self, known: Option<&Segment>, bytes: &[u8]) -> Vec<Damage> {
         let mut check = SegmentCheck::new(&self.meta, 0, known);
         let mut found = Vec::new();
         while let Some((offset, length)) = check.next_chunk() {
@@ -110,7 +110,7 @@ fn chunk(bytes: &[u8], offset: u64, length: usize) -> ReadBytes {
 #[test]
 fn every_bit_flip_in_segment_is_reported_once() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60]);
-    assert_eq!(image.check(Some(image.known), &image.bytes), []);
+    assert_eq!(image.check(Some(&image.known), &image.bytes), []);
     let end = usize::try_from(image.known.end).unwrap();
     let verified = image.verified();
     let mut bytes = image.bytes.clone();
@@ -118,7 +118,7 @@ fn every_bit_flip_in_segment_is_reported_once() {
         let is_verified = verified.iter().any(|range| range.contains(&byte));
         for bit in 0..8 {
             bytes[byte] ^= 1 << bit;
-            let found = image.check(Some(image.known), &bytes);
+            let found = image.check(Some(&image.known), &bytes);
             bytes[byte] ^= 1 << bit;
             let expected: &[u64] = if is_verified { &[image.start_of(byte)] } else { &[] };
             let offsets: Vec<u64> = found.iter().map(|damage| damage.offset).collect();
@@ -166,17 +166,17 @@ fn scrub_continues_after_corrupt_header_and_frames() {
         .map(|frame| usize::try_from(frame.offset).unwrap())
         .collect();
     let bodies: Vec<usize> = records.iter().map(|start| (start + FRAME_HEADER_BYTES) * 8).collect();
-    let found = image.check(Some(image.known), &image.flipped(&bodies));
+    let found = image.check(Some(&image.known), &image.flipped(&bodies));
     assert_eq!(found.len(), bodies.len());
     // Corrupt the segment header as well as the frame bodies. The scrubber must then identify the
     // segment's frames from the first frame's header.
     let with_header: Vec<usize> = bodies.iter().copied().chain([100]).collect();
-    let found = image.check(Some(image.known), &image.flipped(&with_header));
+    let found = image.check(Some(&image.known), &image.flipped(&with_header));
     assert_eq!(found.len(), with_header.len());
     // Corrupt the header of every second frame. After each one, verification must resume at the
     // next valid header.
     let others: Vec<usize> = records.iter().step_by(2).map(|start| start * 8).collect();
-    let found = image.check(Some(image.known), &image.flipped(&others));
+    let found = image.check(Some(&image.known), &image.flipped(&others));
     let offsets: Vec<usize> =
         found.iter().map(|damage| usize::try_from(damage.offset).unwrap() * 8).collect();
     assert_eq!(offsets, others);
@@ -185,11 +185,11 @@ fn scrub_continues_after_corrupt_header_and_frames() {
 #[test]
 fn frames_longer_than_a_chunk_are_fully_verified() {
     let image = image(4 << 20, &[700_000, 900_000, 10, 300_000]);
-    assert_eq!(image.check(Some(image.known), &image.bytes), []);
+    assert_eq!(image.check(Some(&image.known), &image.bytes), []);
     assert_eq!(image.check(None, &image.bytes), []);
     for range in image.verified() {
         for byte in range.clone().step_by(60_000).chain([range.end - 1]) {
-            let found = image.check(Some(image.known), &image.flipped(&[byte * 8 + 1]));
+            let found = image.check(Some(&image.known), &image.flipped(&[byte * 8 + 1]));
             assert_eq!(found.len(), 1, "byte {byte}: {found:?}");
             assert_eq!(found[0].offset, image.start_of(byte));
         }
@@ -200,12 +200,12 @@ fn frames_longer_than_a_chunk_are_fully_verified() {
 fn stale_segment_and_wrong_last_frame_are_reported() {
     let image = image(1 << 20, &[60, 60]);
     let other = Segment { number: image.known.number + 1, ..image.known };
-    let found = image.check(Some(other), &image.bytes);
+    let found = image.check(Some(&other), &image.bytes);
     assert_eq!((found[0].offset, found[0].check), (0, Check::Salt));
     let last = image.frames().last().unwrap().start as u64;
     let mut other = image.known;
     other.last.crc ^= 1;
-    let found = image.check(Some(other), &image.bytes);
+    let found = image.check(Some(&other), &image.bytes);
     let [Damage { offset, check: Check::Chain, .. }] = found[..] else { panic!("{found:?}") };
     assert_eq!(offset, last);
 }
@@ -312,7 +312,7 @@ fn recovery_and_scrubber_report_same_locations() {
         let scan = scanner.end(&bytes[..usize::try_from(end).unwrap()]);
         let failures = scan.holes.iter().map(|hole| hole.failure).chain(scan.failure);
         let opened: Vec<_> = failures.map(|failure| (failure.offset, failure.seq)).collect();
-        let found = image.check(Some(known), &bytes);
+        let found = image.check(Some(&known), &bytes);
         let scrubbed: Vec<_> = found.iter().map(|damage| (damage.offset, damage.seq)).collect();
         assert_eq!(scrubbed, opened, "round {round}");
         places += opened.len();

@@ -28,6 +28,7 @@ use crate::format::{
 };
 use crate::mutant::{self, Mutant};
 use crate::segment::kind::{FrameKind, SegmentKind};
+use crate::segment::row::{Row, record_bytes};
 use crate::segment::run::Run;
 use crate::types::{Entry, HardState, Position};
 
@@ -350,17 +351,6 @@ pub(crate) enum Staged {
     Values(Bytes),
 }
 
-/// The fields and the payload of one record to be encoded.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Row<'a> {
-    pub(crate) kind: u8,
-    pub(crate) entry_kind: u8,
-    pub(crate) at: Position,
-    pub(crate) payload: &'a [u8],
-    /// The payload's checksum, if it is already known.
-    pub(crate) checksum: Option<u32>,
-}
-
 impl Staged {
     /// Returns the number of records.
     pub(crate) fn count(&self) -> usize {
@@ -426,11 +416,6 @@ impl Row<'_> {
 /// Returns the number of rows that `records` take in a record table.
 pub(crate) fn record_count(records: &[Staged]) -> usize {
     records.iter().map(Staged::count).sum()
-}
-
-/// Returns the number of bytes that a record with this payload size adds to a frame body.
-pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
-    RECORD_HEADER_BYTES + payload_bytes.next_multiple_of(RECORD_ALIGN_BYTES)
 }
 
 /// Returns the size of a frame with this body size, including the header and padding.

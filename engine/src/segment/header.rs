@@ -96,6 +96,7 @@ pub(crate) struct SegmentHeader {
 
 /// What the first block of a log file contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most log files have a header")]
 pub(crate) enum FirstBlock {
     /// The block is all zeros, as in a preallocated log file that was never used.
     Blank,

@@ -5,7 +5,7 @@
 
 use crate::codec::crc;
 use crate::format::RECORD_ENTRY;
-use crate::segment::frame::{Row, record_bytes};
+use crate::segment::row::{Row, record_bytes};
 use crate::types::Position;
 
 /// The length and the checksum that precede each payload in memory.

@@ -313,8 +313,8 @@ impl SlotTable {
     }
 
     /// Records that `segment` will receive no more writes.
-    pub(crate) fn seal(&mut self, segment: Segment) {
-        self.slots[segment.slot as usize].sealed = Some(segment);
+    pub(crate) fn seal(&mut self, segment: &Segment) {
+        self.slots[segment.slot as usize].sealed = Some(*segment);
     }
 
     /// Returns the segment in log file `slot`, if that segment receives no more writes and its end

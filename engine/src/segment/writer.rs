@@ -158,12 +158,12 @@ impl SegmentWriter {
         self,
         last_seq: u64,
         prev: Predecessor,
-        open: Option<Segment>,
+        open: Option<&Segment>,
     ) -> SegmentWriter {
         if let Some(segment) = open {
             self.tail.write().begin_segment(segment.slot, segment.header.salt);
         }
-        let open = open.map(|segment| OpenSegment { segment, is_new: false, copy: None });
+        let open = open.map(|&segment| OpenSegment { segment, is_new: false, copy: None });
         SegmentWriter { last_seq, prev, open, ..self }
     }
 
@@ -190,12 +190,12 @@ impl SegmentWriter {
     ///
     /// Requires: no segment is open, and `number` and `salt` differ from those of every segment in
     /// use.
-    pub(crate) fn open(&mut self, slot: u32, number: u64, salt: u64, carried: CarriedState) {
+    pub(crate) fn open(&mut self, slot: u32, number: u64, salt: u64, carried: &CarriedState) {
         assert!(self.open.is_none());
         if self.kind == SegmentKind::Values {
             (self.last_seq, self.prev) = (0, Predecessor::default());
         }
-        let CarriedState { before, copy, hard_state, log_start } = carried;
+        let CarriedState { before, copy, hard_state, log_start } = *carried;
         let header = SegmentHeader {
             log_id: self.log_id,
             slot,

@@ -90,7 +90,7 @@ impl Warming {
     pub(crate) fn new(
         segments: SharedSegments,
         options: &Options,
-        resumed: Option<Segment>,
+        resumed: Option<&Segment>,
     ) -> Warming {
         let mut warming = Warming {
             cache: SegmentCache::new(segments),

@@ -38,10 +38,11 @@ use crate::format::RECORD_COUNT_MAX;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
-use crate::segment::frame::{FrameExtent, Staged, padded_frame_bytes, record_bytes};
+use crate::segment::frame::{FrameExtent, Staged, padded_frame_bytes};
 use crate::segment::header::Segment;
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::recent::SharedFrames;
+use crate::segment::row::record_bytes;
 use crate::segment::writer::{
     BuiltFrame, CarriedState, FrameCache, FrameContent, SegmentWriter, body_bytes,
     payload_locations,
@@ -241,7 +242,7 @@ impl ValueLog {
         self.update_retention(capture_seq);
         self.number += 1;
         let (number, salt) = (self.number, self.random.nonzero());
-        self.lane(owner).writer.open(slot, number, salt, CarriedState::default());
+        self.lane(owner).writer.open(slot, number, salt, &CarriedState::default());
         let (pending, retention) = (Vec::new(), Retention::Needed);
         self.segments.push_back(RetainedSegment {
             slot,

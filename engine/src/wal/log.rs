@@ -17,7 +17,7 @@ use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options, Space};
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
 use crate::opening::open_read_only;
-use crate::segment::frame::record_bytes;
+use crate::segment::row::record_bytes;
 use crate::segment::run::Run;
 use crate::{Engine, Report};
 

@@ -285,7 +285,7 @@ fn passive_wait_fails_if_a_truncation_drops_its_unwritten_entry() {
         let kept = wal.durable_index();
         wal.truncate_after(kept).unwrap();
         drain(&wal, 0);
-        wal.append_batch(["replacement"; 1_700]).and_then(|_| wal.sync()).unwrap();
+        wal.append_batch(vec!["replacement"; 1_700]).and_then(|_| wal.sync()).unwrap();
         let result = passive.wait();
         assert!(matches!(result, Err(Error::Beyond { index: 1_700, last }) if last == kept));
     });

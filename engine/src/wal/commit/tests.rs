@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use kit::wait::{self, Deadline};
 
 use super::*;
-use crate::segment::frame::record_bytes;
+use crate::segment::row::record_bytes;
 use crate::wal::wakers::Wakers;
 
 const SMALL: usize = 1;

@@ -230,7 +230,7 @@ fn sync_after_a_refused_try_append_waits_for_the_truncation() {
     assert!(retry.wait_timeout(Duration::ZERO).is_none());
     thread::scope(|scope| {
         scope.spawn(|| {
-            assert_eq!(retry.wait().and_then(|()| log.try_append(&["a"])).unwrap(), 1..=1)
+            assert_eq!(retry.wait().and_then(|()| log.try_append(&["a"])).unwrap(), 1..=1);
         });
         drop(pause);
     });
