@@ -54,8 +54,8 @@ pub enum OpenError {
     },
     /// Both copies of the metadata in the `META` file are corrupt.
     #[error(
-        "{dir}/META fails its {check} check, and so does its second copy, so the node that owns \
-         this directory is unknown; start the node with --join and an empty directory and run \
+        "{dir}/META fails its {check} check, and so does its second copy, so the owner of this \
+         directory is unknown; start the node with --join and an empty directory and run \
          `holdfast member replace ID`, or restore a copy of META"
     )]
     MetaDamaged {

@@ -49,7 +49,7 @@ impl Shortage {
         Some(error.get_ref()?.downcast_ref::<ShortageError>()?.shortage)
     }
 
-    pub(super) fn error(self, kind: io::ErrorKind, message: &'static str) -> io::Error {
+    pub(crate) fn error(self, kind: io::ErrorKind, message: &'static str) -> io::Error {
         io::Error::new(kind, ShortageError { shortage: self, message })
     }
 }

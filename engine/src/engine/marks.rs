@@ -39,7 +39,8 @@ impl<D: Disk> Engine<D> {
         if self.spare.shrink(FILE_METADATA_BYTES, &mut io)? && self.try_tail_file()? {
             return Ok(());
         }
-        let source = Arc::new(io::ErrorKind::StorageFull.into());
+        let (kind, shortage) = (io::ErrorKind::StorageFull, self.health().shortage);
+        let source = Arc::new(shortage.map_or(kind.into(), |it| it.error(kind, "no new file")));
         Err(OpenError::NoSpace { dir: self.dir.clone(), bytes: TAIL_BYTES as u64, source })
     }
 

@@ -96,7 +96,7 @@ pub enum Error {
         bytes_max: usize,
     },
     /// The entry is before the first one, usually because a checkpoint has replaced it.
-    #[error("the log starts at entry {first}; load the last checkpoint for earlier entries")]
+    #[error("the log starts at entry {first}; earlier entries were trimmed, or are in a checkpoint")]
     Trimmed {
         /// The index of the oldest stored entry.
         first: u64,
@@ -110,7 +110,7 @@ pub enum Error {
         last: u64,
     },
     /// A checkpoint at a later index exists.
-    #[error("cannot take a checkpoint at entry {index}, because one exists at entry {newest}")]
+    #[error("cannot checkpoint or reset at entry {index}, because entry {newest} has a checkpoint")]
     StaleCheckpoint {
         /// The requested index.
         index: u64,
@@ -178,7 +178,7 @@ impl Error {
 }
 
 fn full_message(lacked: u8) -> String {
-    const TRIM: &str = "take a checkpoint and trim the log";
+    const TRIM: &str = "trim the log";
     match lacked {
         0 | SPACE => format!("the log is full; {TRIM}, or free disk space"),
         INODES => format!(
@@ -225,12 +225,19 @@ impl From<OpenError> for Error {
             OpenError::Unreadable { .. } | OpenError::Unsteady { .. } => {
                 Error::io("recover the log", io::Error::other(without_advice(&error)))
             }
+            OpenError::SlotLength { .. } => {
+                let advice = "restore it, or move it away to read the entries of the other files";
+                let what = format!("{}; {advice}", without_advice(&error));
+                Error::Corrupt { what, entries: None }
+            }
             OpenError::MetaMissing { .. }
             | OpenError::MetaDamaged { .. }
             | OpenError::SlotMissing { .. }
-            | OpenError::TailLost { .. }
-            | OpenError::SlotLength { .. }
-            | OpenError::Damaged { .. }
+            | OpenError::TailLost { .. } => {
+                let what = format!("{}; restore it from a copy", without_advice(&error));
+                Error::Corrupt { what, entries: None }
+            }
+            OpenError::Damaged { .. }
             | OpenError::SegmentMissing { .. }
             | OpenError::SegmentTwice { .. }
             | OpenError::Gap { .. }

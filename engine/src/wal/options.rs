@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Error;
 use crate::OnDamage;
 use crate::disk::offline::OfflineDisk;
-use crate::disk::open::Backend;
+use crate::disk::open::{Backend, capacity};
 use crate::keyring::Keyring;
 
 /// Options for [`Wal::open_with`](super::Wal::open_with).
@@ -19,7 +19,8 @@ use crate::keyring::Keyring;
 #[non_exhaustive]
 pub struct Options {
     /// The size of each log file: a multiple of 1 MiB, up to 1 GiB, and by default 64 MiB. It is
-    /// fixed when the log is created, and the default opens a log of any size.
+    /// fixed when the log is created. The default opens a log of any size, and creates files of at
+    /// most a quarter of the file system.
     ///
     /// An entry or an atomic batch can take almost a quarter of a file. A new log has one sparse
     /// file, and preallocates up to three free ones as it grows. It needs space for two files in
@@ -61,13 +62,21 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Replaces the default file size with that of the log in `dir`, if there is one.
+    /// Replaces the default file size with that of the log in `dir`. Without a log, it lowers the
+    /// size so that the file system can hold enough files to reuse them.
     pub(super) fn for_directory(&self, dir: &Path) -> Options {
-        let is_default = self.slot_bytes == Options::default().slot_bytes;
-        let disk = is_default.then(|| OfflineDisk::for_lookups(dir).ok()).flatten();
+        if self.slot_bytes != Options::default().slot_bytes {
+            return self.clone();
+        }
         // Opening reports a `META` that cannot be read.
-        let meta = disk.and_then(|disk| crate::read_meta(disk, dir).ok());
-        Options { slot_bytes: meta.map_or(self.slot_bytes, |meta| meta.slot_bytes), ..self.clone() }
+        let disk = OfflineDisk::for_lookups(dir).ok();
+        let stored = disk.and_then(|disk| crate::read_meta(disk, dir).ok()).map(|it| it.slot_bytes);
+        let fitting = || {
+            let parent = dir.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."));
+            let quarter = capacity(parent).ok()?.total_bytes / 4;
+            Some((1 << quarter.checked_ilog2()?).clamp(1 << 20, self.slot_bytes))
+        };
+        Options { slot_bytes: stored.or_else(fitting).unwrap_or(self.slot_bytes), ..self.clone() }
     }
 
     pub(super) fn validate(&self) -> Result<(), Error> {

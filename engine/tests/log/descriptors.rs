@@ -84,6 +84,24 @@ fn log_reuses_its_own_descriptors_while_the_application_has_all_others() {
     });
 }
 
+/// Regression: an open that lacked the descriptor of its tail file advised to free disk space.
+#[test]
+fn open_without_enough_descriptors_does_not_blame_the_disk() {
+    isolated(|| {
+        on_backends(|dir, options| {
+            let opens = |count: &u64| {
+                limit_descriptors(*count);
+                let opened = Wal::open_with(dir.join(count.to_string()), &options);
+                limit_descriptors(128);
+                let message = opened.as_ref().err().map_or_default(Error::to_string);
+                assert!(!message.contains("space"), "with {count} descriptors: {message}");
+                opened.is_ok()
+            };
+            assert!((0..40).find(opens).is_some_and(|count| count > 4));
+        });
+    });
+}
+
 /// A limit of 0 has the effect of an application that takes each descriptor that the log closes.
 #[test]
 fn log_without_any_descriptor_names_the_shortage_and_continues_after_it() {

@@ -72,7 +72,8 @@ fn first_file_that_cannot_grow_makes_the_log_full() {
     let _deadline = kit::wait::Deadline::start();
     let Some(disk) = SmallDisk::mount(16 << 20) else { return };
     for backend in [Backend::Auto, Backend::Syscall] {
-        let (dir, options) = (disk.path().join(format!("{backend:?}")), default_on(backend));
+        let (dir, mut options) = (disk.path().join(format!("{backend:?}")), default_on(backend));
+        options.slot_bytes = 32 << 20;
         let wal = Wal::open_with(&dir, &options).unwrap();
         sync_each_upto(&wal, 100);
         // This waits for the checkpoint's reserve.
@@ -97,7 +98,9 @@ fn entry_beyond_the_allocated_part_waits_for_space() {
     let _deadline = kit::wait::Deadline::start();
     let Some(disk) = SmallDisk::mount(16 << 20) else { return };
     let (dir, large) = (disk.path().join("log"), vec![7; 1 << 20]);
-    let wal = Wal::open(&dir).unwrap();
+    let mut options = Options::default();
+    options.slot_bytes = 32 << 20;
+    let wal = Wal::open_with(&dir, &options).unwrap();
     sync_each_upto(&wal, 3);
     disk.fill().unwrap();
     assert!(matches!(wal.append(&large).and_then(|_| wal.sync()), Err(Error::Full)));
@@ -161,6 +164,18 @@ fn log_preallocates_a_file_for_each_eighth_that_it_holds_up_to_three() {
             assert_eq!(kit::wait::within(Duration::from_millis(100), excess), None);
         }
     });
+}
+
+/// Regression: an empty queue stayed full, because its volume had no room for a second file.
+#[test]
+fn default_log_cycles_on_a_small_volume() {
+    let _deadline = kit::wait::Deadline::start();
+    let Some(disk) = SmallDisk::mount(24 << 20) else { return };
+    let wal = Wal::open(disk.path().join("log")).unwrap();
+    for _ in 0..300 {
+        let index = wal.append(vec![1; 200_000]).unwrap();
+        wal.trim_before(index + 1).unwrap();
+    }
 }
 
 /// Regression: a log was full from its second entry on, unless its volume had room for four files.
