@@ -37,6 +37,7 @@ fn after_crash(is_corrupt: bool) -> World {
         world.checkpoint = Some(checkpoints[1].0);
     }
     world.returns_slots = true;
+    world.adds_tail_file = true;
     world
 }
 

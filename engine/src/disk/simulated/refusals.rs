@@ -15,8 +15,8 @@ use crate::disk::{Op, OpenMode};
 pub struct Refused {
     /// The kind of the operation.
     pub kind: OpKind,
-    /// Whether it is a directory sync, or a write or sync of a log file. A file system that
-    /// overwrites in place has reserved the space for those.
+    /// Whether it is a directory sync, or a write or sync of a log file or the tail file. A file
+    /// system that overwrites in place has reserved the space for those.
     pub is_preallocated: bool,
 }
 

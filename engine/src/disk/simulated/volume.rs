@@ -14,6 +14,7 @@ use super::image::Page;
 use super::random::Random;
 use super::{Covered, Crash, Fate, OpNumber, PAGE_BYTES, Unsynced};
 use crate::disk::{WriteSync, path};
+use crate::format::TAIL_PATH;
 
 /// Identifies a file independently of its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -142,9 +143,12 @@ impl Volume {
         self.names.values().filter_map(Node::inode).collect()
     }
 
-    /// Whether `inode` has the final name of a log file.
+    /// Whether `inode` has the final name of a log file, or is a tail file that has been synced.
     pub(super) fn is_log_file(&self, inode: Inode) -> bool {
-        let is_log = |path: &str| path.rsplit_once('.').is_some_and(|(_, kind)| kind == "seg");
+        let is_log = |path: &str| match path {
+            TAIL_PATH => self.file(inode).durable.bytes() > 0,
+            _ => path.rsplit_once('.').is_some_and(|(_, kind)| kind == "seg"),
+        };
         self.names.iter().any(|(path, node)| *node == Node::File(inode) && is_log(path))
     }
 
