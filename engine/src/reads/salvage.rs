@@ -4,9 +4,13 @@
 //! index follows from its place, and its term and kind never change. A row with those fields is
 //! trusted if the payload at its offset matches its checksum. A corrupt length shifts the offsets
 //! of all later payloads, so the offsets are also counted from the end.
+//!
+//! A checksum that several rows share does not identify a payload: all payloads that end with their
+//! own CRC-32 have the same one. Such a row is trusted only if its offset is certain.
 
 #![deny(clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::codec::crc;
@@ -28,7 +32,9 @@ pub(super) fn intact_records(
     let (rows, _) = frame.get(FRAME_HEADER_BYTES..).unwrap_or_default().as_chunks();
     let table = match FrameHeader::decode(tag, frame) {
         Ok((header, _)) => Table::of(&header, rows, term).filter(|_| header.extent() == *extent),
-        Err(_) if is_header_remnant(frame, extent.salt, extent.seq) => Table::guess(rows, term),
+        Err(_) if is_header_remnant(frame, extent.salt, extent.seq) => {
+            Table::guess(rows, term, frame.len())
+        }
         Err(_) => None,
     };
     table.map_or_default(|table| table.intact_records(frame))
@@ -55,9 +61,10 @@ impl<'a> Table<'a> {
     }
 
     /// Without a header, the table ends with the first row that does not continue it.
-    fn guess(rows: &'a [Row], term: u64) -> Option<Table<'a>> {
+    fn guess(rows: &'a [Row], term: u64, frame_bytes: usize) -> Option<Table<'a>> {
         let first = Position { index: decode_row(rows.first()?, 0)?.at.index, term };
-        let all = Table { rows, first, payload_bytes: None, packings: &[false, true] };
+        let packings: &[bool] = if frame_bytes == BLOCK_BYTES { &[false, true] } else { &[false] };
+        let all = Table { rows, first, payload_bytes: None, packings };
         let count = (0..rows.len()).take_while(|number| all.record(*number).is_some()).count();
         Some(Table { rows: rows.get(..count)?, ..all })
     }
@@ -72,29 +79,52 @@ impl<'a> Table<'a> {
     fn intact_records(&self, frame: &[u8]) -> Vec<Record> {
         let total = self.rows.iter().map(padded_bytes).fold(0, usize::saturating_add);
         let mut before: usize = 0;
-        let records = self.rows.iter().enumerate().filter_map(|(number, row)| {
+        let found = self.rows.iter().enumerate().map(|(number, row)| {
             let forwards = before..before.saturating_add(padded_bytes(row));
             before = forwards.end;
             let from_end = |offset| self.payload_bytes?.checked_sub(total - offset);
             let backwards = from_end(forwards.start).zip(from_end(forwards.end));
-            let record = self.record(number)?;
-            let mut places = backwards.map(|(start, end)| start..end).into_iter().chain([forwards]);
-            places.find_map(|place| self.verified(record, &place, frame))
+            [Some(forwards), backwards.map(|(start, end)| start..end)]
+                .map(|place| self.verified(self.record(number)?, &place?, frame))
         });
-        records.collect()
+        let found: Vec<_> = found.collect();
+        // A verified payload confirms its length, and so the offset of its neighbor.
+        let prefix_end = found.iter().take_while(|[forwards, _]| forwards.is_some()).count();
+        let suffix_start = found.iter().rposition(|[_, it]| it.is_none()).map_or(0, |at| at + 1);
+        let mut rows_by_checksum = BTreeMap::<u32, usize>::new();
+        for record in self.rows.iter().filter_map(|row| decode_row(row, 0)) {
+            *rows_by_checksum.entry(record.checksum).or_default() += 1;
+        }
+        let is_unambiguous = |record: &Record| {
+            self.payload_bytes == Some(total) || rows_by_checksum.get(&record.checksum) == Some(&1)
+        };
+        let trusted = |(number, [forwards, backwards]): (usize, [Option<Record>; 2])| {
+            if number < prefix_end {
+                forwards
+            } else if number >= suffix_start {
+                backwards
+            } else {
+                backwards.or(forwards).filter(is_unambiguous)
+            }
+        };
+        found.into_iter().enumerate().filter_map(trusted).collect()
     }
 
     /// Returns `record` with its offset, if its payload has the range `place` among all payloads.
+    /// Returns `None` if two packings lead to different payloads with the right checksum.
     fn verified(&self, record: Record, place: &Range<usize>, frame: &[u8]) -> Option<Record> {
-        self.packings.iter().find_map(|is_packed| {
+        let mut matches = self.packings.iter().filter_map(|is_packed| {
             let start = if *is_packed {
                 BLOCK_BYTES.checked_sub(place.end)?
             } else {
                 place.start.checked_add(FRAME_HEADER_BYTES + size_of_val(self.rows))?
             };
-            let is_intact = crc(frame.get(start..)?.get(..record.bytes)?) == record.checksum;
-            is_intact.then_some(Record { start, is_intact, ..record })
-        })
+            let payload = frame.get(start..)?.get(..record.bytes)?;
+            (crc(payload) == record.checksum).then_some((start, payload))
+        });
+        let (start, payload) = matches.next()?;
+        let is_intact = matches.all(|(_, other)| other == payload);
+        is_intact.then_some(Record { start, is_intact, ..record })
     }
 }
 

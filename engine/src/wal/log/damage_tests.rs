@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::SharedLog;
 use crate::Identity;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
-use crate::format::{BLOCK_BYTES, META_PATH, SPARE_PATH, TAIL_PATH};
+use crate::format::{BLOCK_BYTES, META_PATH, SPARE_PATH, TAIL_PATH, slot_path};
 use crate::fuzzing::{IDENTITY, TestKeyring};
 use crate::wal::{Error, NODE, Options};
 
@@ -205,4 +205,33 @@ fn large_write_survives_any_damage() {
         log.trim_before(3).unwrap();
     });
     closed.survives_any_damage();
+}
+
+/// Regression: after a corrupt length or header, a read returned the payload of another entry. All
+/// payloads that end with their own CRC-32 have the same checksum.
+#[test]
+fn payloads_with_one_checksum_are_not_confused() {
+    let payload = |index: u64| {
+        let body = &index.to_le_bytes().repeat(4)[..28];
+        [body, &crate::codec::crc(body).to_le_bytes()].concat()
+    };
+    let closed = Closed::after(false, |log| {
+        // The first frame has two blocks of rows. The other writes fill a packed frame exactly.
+        for indices in [1..=130, 131..=161, 162..=192] {
+            log.append(&indices.map(payload).collect::<Vec<_>>()).and_then(|_| log.sync()).unwrap();
+        }
+    });
+    let (path, block) = (slot_path(0), BLOCK_BYTES as u64);
+    let row = |frame: u64, number: u64| frame * block + 128 + 32 * number;
+    let lengths = [row(1, 0), row(1, 70), row(1, 129), row(4, 30)].map(|at| (8 * at + 6, 1));
+    for (bit, lost) in
+        [(8 * (block + 70), 0), (8 * (4 * block + 70), 62)].into_iter().chain(lengths)
+    {
+        closed.restored().flip_bit(&path, bit);
+        assert!(closed.check(true, &format!("bit {bit}")) <= lost, "bit {bit}");
+    }
+    let mut blanked = closed.restored().read_file(&path).unwrap();
+    blanked[2 * BLOCK_BYTES..3 * BLOCK_BYTES].fill(0);
+    closed.restored().write_file(&path, &blanked);
+    closed.check(true, "the last rows and the first payloads");
 }
