@@ -28,6 +28,7 @@ use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner};
 use crate::types::{CheckpointInfo, HardState, Meta, Position};
+use crate::wal;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug)]
@@ -40,7 +41,8 @@ pub struct Inspection {
     /// The valid checkpoints, newest first; at most two.
     pub checkpoints: Vec<CheckpointInfo>,
     /// The path and failed check of each corrupt checkpoint, and of `META` and the tail file if one
-    /// of their copies is corrupt.
+    /// of their copies is corrupt. For a [`crate::Wal`], also of each log file whose header is
+    /// lost, and of a missing checkpoint.
     pub damaged: Vec<(String, Check)>,
     /// The segments that are retained only because they store values of a checkpoint. Segments with
     /// an invalid header are omitted. Log segments come before segments that hold only values, and
@@ -98,8 +100,10 @@ pub fn verify_with<D: Disk>(
     damaged.extend(opening.report.meta_damage.map(|check| (META_PATH.to_owned(), check)));
     damaged.extend(opening.report.tail_damage.map(|check| (TAIL_PATH.to_owned(), check)));
     opening.check_referenced_slots(&files, &checkpoints)?;
-    let (log, _) =
-        opening.recover(&meta, &files, tail.as_ref(), &checkpoints, &Options::default())?;
+    let options = Options { keeps_marks: meta.node == wal::NODE, ..Options::default() };
+    let (log, _) = opening.recover(&meta, &files, tail.as_ref(), &checkpoints, &options)?;
+    damaged.extend(log.lost_headers.iter().map(|slot| (slot_path(*slot), Check::HeaderChecksum)));
+    damaged.extend(opening.report.missing.iter().map(|path| (path.clone(), Check::Unreadable)));
     let (held, rotten) = opening.held(&meta, &files, &checkpoints, &log)?;
     let kept: Vec<CheckpointInfo> = checkpoints.good.iter().map(CheckpointFile::info).collect();
     let recovered = recovered(false, &log, checkpoints.newest(), opening.report);

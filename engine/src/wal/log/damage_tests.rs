@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::SharedLog;
 use crate::Identity;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
-use crate::format::{BLOCK_BYTES, META_PATH, SPARE_PATH, TAIL_PATH, slot_path};
+use crate::format::{BLOCK_BYTES, META_PATH, SPARE_PATH, TAIL_PATH, checkpoint_path, slot_path};
 use crate::fuzzing::{IDENTITY, TestKeyring};
 use crate::wal::{Error, NODE, Options};
 
@@ -234,4 +234,22 @@ fn payloads_with_one_checksum_are_not_confused() {
     blanked[2 * BLOCK_BYTES..3 * BLOCK_BYTES].fill(0);
     closed.restored().write_file(&path, &blanked);
     closed.check(true, "the last rows and the first payloads");
+}
+
+/// Regression: the verification applied the rules of a node, whose log starts at a checkpoint.
+#[test]
+fn verification_accepts_a_trimmed_log_and_lists_its_damage() {
+    let closed = Closed::after(false, |log| {
+        fill(log, 2);
+        log.checkpoint(1, b"").and_then(|()| log.trim_before(3)).unwrap();
+    });
+    let damaged = || {
+        let found = crate::verify(closed.device.handle(), Path::new("data")).unwrap();
+        assert_eq!((found.recovered.log_start.index, found.recovered.last.index), (2, 8));
+        found.damaged.into_iter().map(|(path, _)| path).collect::<Vec<_>>()
+    };
+    assert!(damaged().is_empty());
+    closed.device.flip_bit(&slot_path(0), 8 * 70);
+    closed.device.remove_file(&checkpoint_path(1));
+    assert_eq!(damaged(), [slot_path(0), checkpoint_path(1)]);
 }
