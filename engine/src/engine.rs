@@ -299,6 +299,11 @@ impl<D: Disk> Engine<D> {
         self.log.in_flight()
     }
 
+    /// See [`Log::frames_in_flight`].
+    pub(crate) fn frames_in_flight(&self) -> usize {
+        self.log.frames_in_flight()
+    }
+
     /// Maximum size of an entry's payload.
     pub fn entry_bytes_max(&self) -> usize {
         self.log.entry_bytes_max()

@@ -334,6 +334,12 @@ impl Log {
         self.in_flight.len()
     }
 
+    /// Returns the number of writes in flight, without one that has only marks or a NOTE.
+    pub(crate) fn frames_in_flight(&self) -> usize {
+        let has_frame = |write: &&InFlight| write.target != Target::Tail { open_last: None };
+        self.in_flight.iter().filter(has_frame).count()
+    }
+
     pub(crate) fn consumed_bytes(&self) -> u64 {
         self.consumed_bytes
     }

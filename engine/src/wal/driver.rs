@@ -336,10 +336,11 @@ impl<D: Disk> Driver<D> {
     fn turn_with(&self, state: &mut State<D>, jobs: Jobs) {
         self.handle_events(state, jobs);
         // Take entries only if the engine can write them at once. Otherwise they would pile up in
-        // the engine, and escape the size limit of the commit queue.
+        // the engine, and escape the size limit of the commit queue. A write of the marks does not
+        // count, because the next one can always follow it directly.
         if state.failure.is_none()
             && state.engine.queued_bytes() == 0
-            && let Some(runs) = self.commit.take_requested(state.engine.in_flight())
+            && let Some(runs) = self.commit.take_requested(state.engine.frames_in_flight())
         {
             state.append(runs);
             self.handle_events(state, jobs);

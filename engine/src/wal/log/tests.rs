@@ -714,3 +714,20 @@ fn empty_log_accepts_entries_at_the_end_of_its_segment() {
     fixture.append(1, LARGE);
     fixture.log.sync().unwrap();
 }
+
+/// Regression: the requested entries waited for a moment without a write, which never came while
+/// other threads kept changing the metadata.
+#[test]
+fn started_sync_ends_although_the_marks_keep_changing() {
+    let fixture = Fixture::new(&small());
+    let vote = || {
+        fixture.log.driver.lock().engine.set_metadata(Bytes::from_static(b"vote"));
+        fixture.advance();
+        fixture.log.turn_in_background();
+    };
+    vote();
+    fixture.append(1, 1);
+    let mut durable = fixture.log.start_sync();
+    (0..10).for_each(|_| vote());
+    assert!(matches!(durable.wait_timeout(Duration::ZERO), Some(Ok(()))));
+}
