@@ -253,3 +253,19 @@ fn verification_accepts_a_trimmed_log_and_lists_its_damage() {
     closed.device.remove_file(&checkpoint_path(1));
     assert_eq!(damaged(), [slot_path(0), checkpoint_path(1)]);
 }
+
+/// The tail file has lost its last writes, so only `META` shows that the frame had been durable.
+#[test]
+fn corrupt_last_frame_is_not_replaced_with_a_version_in_a_stale_tail_file() {
+    let device = SimDisk::new(1, SimFaults::none());
+    let options = Options { slot_bytes: 64 << 10, checkpoint_bytes: 64, ..Options::default() };
+    let log = open(&device, &options).unwrap();
+    write(&log, 3, 1);
+    let stale = device.read_file(TAIL_PATH).unwrap();
+    // This entry joins the open frame, and takes it to its slot.
+    log.append(&[[7; 2_000]]).and_then(|_| log.finish()).unwrap();
+    device.crash_keep_all();
+    device.write_file(TAIL_PATH, &stale);
+    device.flip_bit(&slot_path(0), 8 * (2 * BLOCK_BYTES as u64 + 20));
+    assert!(matches!(open(&device, &options), Err(Error::Corrupt { .. })));
+}
