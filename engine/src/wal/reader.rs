@@ -261,3 +261,41 @@ fn within(start: u64, row: Row) -> Range<usize> {
     let offsets = row.offsets();
     length(start..offsets.start)..length(start..offsets.end)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::{BLOCK_BYTES, SLOT_DIR, slot_path};
+    use crate::keyring::Cipher;
+
+    /// Leaves the data unchanged, and trims one more entry after each `pread`.
+    struct Trimming(Arc<AtomicU64>);
+
+    impl Cipher for Trimming {
+        fn encrypt(&mut self, _: u128, _: &[u8], _: &mut [u8]) {}
+
+        fn decrypt(&mut self, _: u128, _: &mut [u8]) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn read_is_rejected_if_its_entry_is_trimmed_meanwhile() {
+        let (dir, start) = (kit::scratch::dir(), Arc::<AtomicU64>::default());
+        std::fs::create_dir(dir.path().join(SLOT_DIR)).unwrap();
+        std::fs::write(dir.path().join(slot_path(0)), [7; BLOCK_BYTES]).unwrap();
+        let cipher = Box::new(Trimming(Arc::clone(&start)));
+        let reader = Reader {
+            files: CachedFiles::new(dir.path().to_owned(), Some(cipher)).into(),
+            rows: RwLock::new(Rows::new(0)),
+            neighbors: Neighbors::default(),
+            start,
+            generation: AtomicU64::new(0),
+            tag: LogTag::of(1),
+        };
+        let source = Source { segment: SegmentId { slot: 0, salt: 1 }, is_sealed: true };
+        let row = Row { offset: 16, bytes: 4, checksum: crc(&[7; 4]) };
+        reader.rows.write().insert(source, &[(2, row)]);
+        assert_eq!([reader.read(2), reader.read(2)], [Some(Bytes::from_static(&[7; 4])), None]);
+    }
+}
