@@ -562,6 +562,24 @@ fn checkpoint_fails_if_its_entry_is_replaced_while_it_waits() {
     });
 }
 
+#[test]
+fn trim_fails_if_its_entry_is_replaced_while_it_waits() {
+    let fixture = Fixture::new(&small());
+    let log = &*fixture.log;
+    fixture.append(3, 1);
+    thread::scope(|scope| {
+        let running = log.checkpoints.lock();
+        let call = scope.spawn(|| log.trim_before(4));
+        wait::until("the call has synced", || log.durable_index() == 3);
+        log.truncate_after(2).unwrap();
+        fixture.append(1, 1);
+        log.sync().unwrap();
+        drop(running);
+        assert!(matches!(call.join().unwrap(), Err(Error::Beyond { index: 3, last: 2 })));
+    });
+    assert_eq!(log.first_index(), 1);
+}
+
 /// Regression: both calls first synced the entries that they would discard, and failed forever.
 #[test]
 fn truncation_and_reset_drop_the_entries_that_a_full_log_cannot_sync() {
