@@ -219,3 +219,25 @@ impl FirstSlot {
         disk.submit(Class::Growth, Owner::FirstSlot.tag(), op);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::blocking::Blocking;
+    use crate::disk::simulated::{SimDisk, SimFaults};
+
+    /// The device may reorder the writes, and the zeros would then erase an acknowledged frame.
+    #[test]
+    fn no_frame_may_reach_the_zeros_in_flight() {
+        let mut disk = SimDisk::new(1, SimFaults::none()).handle();
+        let file = Blocking::new(&mut disk, "data").create("slot").unwrap();
+        let (slot_bytes, written_end, wanted_end) = (1 << 20, 64 << 10, 60 << 10);
+        let mut slot = FirstSlot::new(file, slot_bytes, slot_bytes, written_end);
+        let open = Some((0, 48 << 10));
+        let demand = Demand { open, wanted_end, wants_next_slot: false, wants_zeros: true };
+        slot.advance(0, demand, &mut disk);
+        assert_eq!(slot.writable_end(), written_end);
+        slot.complete(0, Ok(Done::Nothing), &mut disk).unwrap();
+        assert_eq!(slot.writable_end(), u64::MAX);
+    }
+}
