@@ -208,8 +208,8 @@ fn leader_without_space_for_history_permits_a_discard() {
     cluster.rebuild(full);
     cluster.disk(leader).set_capacity(Some(cluster.disk(leader).used_bytes()));
     while !cluster.node(leader).engine().is_short_of_slots() {
-        let request = cluster.put(leader);
-        cluster.answer(leader, request);
+        // This takes a block of the log, and adds no history.
+        cluster.execute(leader, &Command::Delete { key: vec![1; 3_000].into() });
     }
     cluster.deliver(full, leader, PeerMessage::DiscardRequest);
     cluster.run_until(|cluster| {

@@ -122,7 +122,9 @@ impl Half {
 /// `full(id, leader)` selects the nodes whose disks are small enough to fill up.
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
     let (mut cluster, mut leader) = Cluster::led();
-    let are_all_full = (1..=3).all(|id| full(id, leader));
+    let first_leader = leader;
+    let is_small = |id| full(id, first_leader);
+    let are_all_full = (1..=3).all(is_small);
     // The first frames differ between the nodes. After these, all begin their second log file with
     // the same put, so that the leader is not full one put before its followers.
     (0..3).for_each(|_| delete(&mut cluster, leader, vec![0]));
@@ -130,7 +132,7 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
         let ready = (1..=3).map(|id| cluster.node(id).engine().status().slots_ready);
         ready.into_iter().all(|ready| ready == 6).then_some(())
     });
-    for id in (1..=3).filter(|id| full(*id, leader)) {
+    for id in (1..=3).filter(|id| is_small(*id)) {
         cluster.disk(id).set_capacity(Some(30 << 20));
     }
     let (mut keys, mut end) = (Vec::new(), 0);
@@ -157,7 +159,7 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
         check_count(&mut cluster, keys.len());
         // If both followers have space first, a full leader hands over instead of compacting.
         let earlier = std::mem::replace(&mut leader, cluster.leader());
-        assert!(are_all_full || leader == earlier, "the leader is unchanged");
+        assert!(is_small(earlier) || leader == earlier, "a leader with space is unchanged");
     }
 }
 
