@@ -205,8 +205,15 @@ fn value_segments_are_labeled_and_listed_after_log_segments() {
 #[test]
 fn corrupt_last_frame_is_a_torn_tail() {
     let node = stopped();
+    // No time passes, so no NOTE confirms this frame.
+    let Opened { mut engine, recovered } = open_log(&node, 1);
+    let (Position { index, term }, payload) = (recovered.last, vec![7; 3_000].into());
+    let entries = vec![Entry { index: index + 1, term, kind: 1, payload }];
+    engine.append(Append { write: 1, entries, ..Append::default() });
+    wait_for(&mut engine, |event| matches!(event, Event::Durable { .. }).then_some(()));
+    engine.close();
     let last = *frames(&node).last().unwrap();
-    flip_byte(&slot(&node), last + 40);
+    flip_byte(&slot(&node), last + 1_000);
     let found = wal(&["verify", "-o", "json"], &node.directory()).expect(1, &[]).json();
     assert_eq!((&found["state"], &found["torn"]["offset"]), (&"torn tail".into(), &last.into()));
     let text = wal(&["verify"], &node.directory()).expect(1, &[]);
