@@ -111,7 +111,9 @@ impl Log {
     pub(crate) fn next_due_us(&self, has_ready_slot: bool) -> Option<u64> {
         let frame_due_us = match self.in_flight.front() {
             Some(oldest) => {
+                // A truncation may open a segment, which waits for all writes in flight.
                 let may_start = self.has_queued()
+                    && !matches!(self.queue.front(), Some(Queued::Truncate(_)))
                     && self.in_flight.len() < self.frames_max()
                     && self.has_room(self.first_frame_bytes() + BLOCK_BYTES);
                 self.overdue_at_us(oldest).filter(|_| may_start)

@@ -96,7 +96,9 @@ pub enum Error {
         bytes_max: usize,
     },
     /// The entry is before the first one, usually because a checkpoint has replaced it.
-    #[error("the log starts at entry {first}; earlier entries were trimmed, or are in a checkpoint")]
+    #[error(
+        "the log starts at entry {first}; earlier entries were trimmed, or are in a checkpoint"
+    )]
     Trimmed {
         /// The index of the oldest stored entry.
         first: u64,

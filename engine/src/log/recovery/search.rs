@@ -20,7 +20,8 @@
 //! cannot have taken it next:
 //!
 //! - The writer leaves a segment only if the largest frame would not fit, or if recovery found a
-//!   torn write or a peer's checkpoint. Otherwise it has taken no slot.
+//!   torn write or a peer's checkpoint. Otherwise it has taken no slot. A truncation of a
+//!   [`Wal`](crate::Wal) can take one too, but then the tail file gets a copy of its header.
 //! - It never takes a slot that holds log after the older checkpoint.
 //! - It takes the lowest free slot. Of the lower blank slots, only one can have been in use: by a
 //!   value segment whose first write was in flight.
