@@ -59,8 +59,8 @@ WORK = "put:1x1,put:30x33,get:1x1,get:30x33"
 
 WAL = Command(
     "write-ahead-log",
-    "cargo bench --features rivals --bench append-rivals -- --millis 700 --only one,together,batches,recovery,space,flushes",
-    240,
+    "cargo bench --features rivals --bench append-rivals -- --rounds 7 --millis 700 --only one,together,batches,recovery,space,flushes",
+    350,
 )
 KAFKA = Command("kafka", "tests/figures/kafka.py --rounds 5", 300)
 LIBRARIES = Command(
