@@ -3,7 +3,8 @@
 //!
 //! The limit is checked where files grow: an [`Op::Allocate`] or [`Op::Reserve`] that would exceed
 //! it fails as on a full file system, and the layers above react accordingly. No other operation
-//! grows an engine file, except for the small `META`. A sparse file counts with its full length.
+//! grows an engine file, except for the small `META`, and the first write of the tail file, which
+//! counts but is never refused. A sparse file counts with its full length.
 //!
 //! A suspended disk looks hung to the layers above: they acknowledge nothing, but still read. The
 //! open files may be the only copy of the data, so stopping the process would destroy it.
@@ -16,6 +17,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, WriteBuf, forward_queries};
+use crate::format::TAIL_BYTES;
 use crate::mutant::{self, Mutant};
 
 /// A disk whose files may total at most `bytes_max` bytes.
@@ -128,6 +130,11 @@ impl<D: Disk> Disk for Limited<D> {
         }
         if let Op::Close { file } = op {
             self.closed(file);
+        } else if let Op::Write { file, offset: 0, buf, .. } = &op
+            && buf.as_slice().len() == TAIL_BYTES
+            && self.bytes.get(file) == Some(&0)
+        {
+            self.opened(*file, TAIL_BYTES as u64);
         }
         let copy = copy_if_on_path(&op).filter(|op| can_suspend(class, op));
         self.on_paths.extend(copy.map(|op| (class, tag, op)));

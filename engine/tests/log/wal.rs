@@ -332,6 +332,13 @@ fn crash_images_keep_synced_entries_and_checkpoints() {
     assert!(outcomes.as_flattened().iter().all(|count| *count > 0), "{counters:?}");
 }
 
+/// Regression: the size limit counted the tail file only after a restart, so a full log then had no
+/// room for a checkpoint.
+#[test]
+fn full_log_has_room_for_a_checkpoint_after_its_first_restart() {
+    wal_crash_images(24, &mut WalCounters::default());
+}
+
 /// Checks the calls that a queue uses for backpressure, on a real file system.
 #[test]
 fn producer_that_never_blocks_uses_about_the_reported_room() {
