@@ -41,6 +41,8 @@ pub const TERM_UNKNOWN: u64 = u64::MAX;
 
 /// The term of every entry of a [`crate::Wal`]. Only Raft needs more than one.
 pub const WAL_TERM: u64 = 1;
+/// The node ID in the directory of every `Wal`, which distinguishes it from that of a Raft node.
+pub(crate) const WAL_NODE: u64 = u64::MAX;
 
 /// The magic number at the start of `META`.
 pub const META_MAGIC: [u8; 8] = *b"HFMETA\0\x01";

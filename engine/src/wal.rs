@@ -119,6 +119,7 @@ use self::cursor::Cursor;
 use self::log::SharedLog;
 use self::read_only::ReadOnlyDisk;
 use crate::disk::relay::RelayedDisk;
+use crate::format::WAL_NODE;
 use crate::{DirLock, Identity, Report};
 
 mod background;
@@ -142,9 +143,6 @@ pub use crate::disk::open::Backend;
 
 /// The maximum size of the value of [`Wal::set_metadata`]: 4,000 bytes.
 pub const METADATA_BYTES_MAX: usize = crate::format::METADATA_BYTES_MAX;
-
-/// The node ID in the directory of every `Wal`, which distinguishes it from that of a Raft node.
-pub(crate) const NODE: u64 = u64::MAX;
 
 /// A write-ahead log in one directory. See the [module documentation](self).
 ///
@@ -215,7 +213,7 @@ impl Wal {
         let options = &options.for_directory(dir);
         options.validate()?;
         let (background, disk) = Background::start(dir, options, DirLock::acquire(dir)?)?;
-        let identity = Identity { node: NODE, incarnation: random(), log_id: random() };
+        let identity = Identity { node: WAL_NODE, incarnation: random(), log_id: random() };
         let opened = crate::open(disk, dir, options.for_engine(), identity)?;
         let relay = Some(Arc::clone(&background.relay));
         let log = Arc::new(SharedLog::new(opened.engine, options, relay, background::clock()));

@@ -17,10 +17,10 @@ use super::keyring::TestKeyring;
 use crate::Identity;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
 use crate::disk::{Class, Completion, Disk, Op, RETRY_US, Tag, forward_queries};
-use crate::format::slot_path;
+use crate::format::{WAL_NODE, slot_path};
 use crate::random::Random;
 use crate::wal::log::SharedLog;
-use crate::wal::{Error, METADATA_BYTES_MAX, NODE, Options};
+use crate::wal::{Error, METADATA_BYTES_MAX, Options};
 
 mod model;
 
@@ -31,7 +31,7 @@ const ATOMIC_BYTES_MAX: usize = (16 << 10) - 128;
 /// A file size at which the first file grows in several steps.
 const GROWING_SLOT_BYTES: u64 = 2 << 20;
 const DIR: &str = "data";
-const IDENTITY: Identity = Identity { node: NODE, ..super::world::IDENTITY };
+const IDENTITY: Identity = Identity { node: WAL_NODE, ..super::world::IDENTITY };
 
 /// What the scripts have covered.
 #[derive(Clone, Copy, Default, Debug)]

@@ -14,7 +14,8 @@ use crate::disk::encrypted::Encrypted;
 use crate::disk::refusal::Refusing;
 use crate::error::OpenError;
 use crate::format::{
-    CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, TAIL_PATH, checkpoint_path, slot_path,
+    CHECKPOINT_DIR, META_PATH, SEGMENT_HEADER_BYTES, TAIL_PATH, WAL_NODE, checkpoint_path,
+    slot_path,
 };
 use crate::keyring::Keyring;
 use crate::log::recovery::open_frame::Restored;
@@ -28,7 +29,6 @@ use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner};
 use crate::types::{CheckpointInfo, HardState, Meta, Position};
-use crate::wal;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ pub fn verify_with<D: Disk>(
     damaged.extend(opening.report.meta_damage.map(|check| (META_PATH.to_owned(), check)));
     damaged.extend(opening.report.tail_damage.map(|check| (TAIL_PATH.to_owned(), check)));
     opening.check_referenced_slots(&files, &checkpoints)?;
-    let options = Options { keeps_marks: meta.node == wal::NODE, ..Options::default() };
+    let options = Options { keeps_marks: meta.node == WAL_NODE, ..Options::default() };
     let (log, _) = opening.recover(&meta, &files, tail.as_ref(), &checkpoints, &options)?;
     damaged.extend(log.lost_headers.iter().map(|slot| (slot_path(*slot), Check::HeaderChecksum)));
     damaged.extend(opening.report.missing.iter().map(|path| (path.clone(), Check::Unreadable)));

@@ -13,9 +13,10 @@ use parking_lot::Mutex;
 use super::commit::{Runs, WhenBusy};
 use super::driver::{Clock, Driver, Guard};
 use super::reader::Reader;
-use super::{Durable, Error, METADATA_BYTES_MAX, NODE, Options, Space};
+use super::{Durable, Error, METADATA_BYTES_MAX, Options, Space};
 use crate::disk::Disk;
 use crate::disk::relay::{Claim, Relay};
+use crate::format::WAL_NODE;
 use crate::opening::open_read_only;
 use crate::segment::row::record_bytes;
 use crate::segment::run::Run;
@@ -71,7 +72,7 @@ impl<D: Disk> SharedLog<D> {
         options: &Options,
     ) -> Result<(SharedLog<D>, Report), Error> {
         let for_engine = crate::Options { space_bytes_max: 0, ..options.for_engine() };
-        let opened = open_read_only(disk, dir, for_engine, NODE)?;
+        let opened = open_read_only(disk, dir, for_engine, WAL_NODE)?;
         Ok((SharedLog::new(opened.engine, options, None, Box::new(|| 0)), opened.recovered.report))
     }
 

@@ -8,9 +8,11 @@ use bytes::Bytes;
 use super::SharedLog;
 use crate::Identity;
 use crate::disk::simulated::{SimDisk, SimFaults, SimHandle, SimImage};
-use crate::format::{BLOCK_BYTES, META_PATH, SPARE_PATH, TAIL_PATH, checkpoint_path, slot_path};
+use crate::format::{
+    BLOCK_BYTES, META_PATH, SPARE_PATH, TAIL_PATH, WAL_NODE, checkpoint_path, slot_path,
+};
 use crate::fuzzing::{IDENTITY, TestKeyring};
-use crate::wal::{Error, NODE, Options};
+use crate::wal::{Error, Options};
 
 type Log = SharedLog<SimHandle>;
 
@@ -25,7 +27,7 @@ struct Closed {
 }
 
 fn open(device: &SimDisk, options: &Options) -> Result<Log, Error> {
-    let (identity, clock) = (Identity { node: NODE, ..IDENTITY }, device.clone());
+    let (identity, clock) = (Identity { node: WAL_NODE, ..IDENTITY }, device.clone());
     let opened = crate::open(device.handle(), Path::new("data"), options.for_engine(), identity)?;
     Ok(Log::new(opened.engine, options, None, Box::new(move || clock.now_us())))
 }
