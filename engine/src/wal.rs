@@ -28,7 +28,9 @@
 //!   files, so that the loss of the newest file is noticed.
 //! - A failed write or sync stops the log. Every later write returns [`Error::Io`], and the next
 //!   [`Wal::open`] recovers.
-//! - A full disk gives [`Error::Full`]. Reads, checkpoints and trims still work.
+//! - A full disk gives [`Error::Full`]. Reads, checkpoints and trims still work. The log tries to
+//!   allocate again once a second. A sync, a truncation or a blocking append that needs the space
+//!   waits for an attempt in progress, so it succeeds from a second after the disk has space again.
 //!
 //! The guarantees assume that the device honors flushes.
 //!
@@ -234,8 +236,8 @@ impl Wal {
     /// Appends an entry and returns its index. The entry is durable after the next [`Wal::sync`].
     ///
     /// The call blocks only to sync earlier entries if more than 4 MiB or a quarter of a file are
-    /// waiting, and during another thread's truncation or reset. After an error, the entry is not
-    /// appended.
+    /// waiting, during another thread's truncation or reset, and while a full log tries to allocate
+    /// space. After an error, the entry is not appended.
     pub fn append(&self, payload: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.log.append(&[payload]).map(|indices| *indices.end())
     }
@@ -266,6 +268,7 @@ impl Wal {
     /// Where an append would block, the call appends nothing, starts a sync, and returns
     /// [`Error::WouldBlock`]. Try again after [`Wal::start_sync`] has completed, which then also
     /// waits for another thread's truncation or reset. See [Notifications](self#notifications).
+    /// A full log gives [`Error::Full`] until an allocation has succeeded.
     pub fn try_append<P: AsRef<[u8]>>(
         &self,
         payloads: impl AsRef<[P]>,

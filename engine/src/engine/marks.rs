@@ -71,7 +71,9 @@ impl<D: Disk> Engine<D> {
     /// that depends on a new log file.
     pub(crate) fn can_truncate(&self, last: u64) -> Option<bool> {
         let can = self.log.can_truncate(last, self.slots.ready_for(Purpose::Essential).is_some());
-        let may_get_slot = !self.slots.is_starved() || self.slots.ready_count() > 0;
+        let may_get_slot = !self.slots.is_starved()
+            || self.slots.ready_count() > 0
+            || self.is_retrying_allocation();
         (can || !may_get_slot).then_some(can)
     }
 

@@ -166,6 +166,21 @@ impl<D: Disk> Engine<D> {
             || (self.slots.is_starved() && self.slots.ready_count() < reserve + count)
     }
 
+    /// Whether an allocation is in progress that may end a shortage of space. A shortage lasts until
+    /// such an attempt succeeds, so [`Engine::is_stuck`] and [`Engine::lacks_slots`] may be outdated
+    /// meanwhile.
+    ///
+    /// A caller may wait while this holds: each attempt ends, and a backoff follows its failure.
+    pub(crate) fn is_retrying_allocation(&self) -> bool {
+        let health = self.health();
+        let is_blocked =
+            health.is_missing_files || health.awaits_descriptor || self.first_slot.is_starved();
+        !is_blocked
+            && (self.first_slot.is_refused()
+                || self.spare.is_too_small() && self.is_reserving()
+                || self.slots.is_retrying())
+    }
+
     /// Makes the log open a segment if it has none, as after a torn write.
     pub(crate) fn ensure_open_segment(&mut self) {
         self.log.ensure_open_segment();

@@ -163,6 +163,8 @@ pub(crate) struct SlotTable {
     zero_fill: ZeroFill,
     /// Backoff deadline after preallocation found the disk full.
     retry_at_us: Option<u64>,
+    /// The time of the last call of [`SlotTable::observe`].
+    observed_us: u64,
     /// True if the disk is too full to reserve space for the next checkpoint. That reservation has
     /// priority over new log files.
     is_spare_starved: bool,
@@ -196,6 +198,7 @@ impl SlotTable {
             kept_for_entries: (slots_ready - 1).min(1),
             zero_fill: ZeroFill::new(options),
             retry_at_us: None,
+            observed_us: 0,
             is_spare_starved: false,
         }
     }
@@ -456,6 +459,12 @@ impl SlotTable {
         self.retry_at_us.is_some()
     }
 
+    /// Whether the backoff after a failed preallocation has ended, and the next attempt is in
+    /// progress or only waits for the cleanup of the failed one.
+    pub(crate) fn is_retrying(&self) -> bool {
+        self.preallocation.is_some() && self.retry_at_us.is_some_and(|at| at <= self.observed_us)
+    }
+
     /// Returns how many more log files should be freed, because the disk has no space for new ones.
     /// A starved checkpoint reserve adds one file, because its exact shortfall is unknown.
     pub(crate) fn shortfall(&self) -> usize {
@@ -468,6 +477,7 @@ impl SlotTable {
 
     /// Records the log's growth; see [`Demand::observe`].
     pub(crate) fn observe(&mut self, now_us: u64, consumed_bytes: u64) {
+        self.observed_us = now_us;
         self.demand.observe(now_us, consumed_bytes);
         self.return_at_us.take_if(|at_us| *at_us <= now_us);
     }

@@ -104,9 +104,11 @@ impl<D: Disk> State<D> {
         if self.durable_write >= write { Some(Ok(())) } else { self.obstacle().map(Err) }
     }
 
-    /// Returns why the queued writes cannot become durable now.
+    /// Returns why the queued writes cannot become durable now, unless an allocation in progress
+    /// may change that.
     fn obstacle(&self) -> Option<Error> {
-        self.engine.is_stuck().then(|| self.refusal().unwrap_or_else(|| self.full()))
+        let is_stuck = self.engine.is_stuck() && !self.engine.is_retrying_allocation();
+        is_stuck.then(|| self.refusal().unwrap_or_else(|| self.full()))
     }
 
     /// Returns why the log accepts no entries now.
@@ -187,14 +189,16 @@ impl<D: Disk> Driver<D> {
         self.is_refusing.load(Ordering::Relaxed)
     }
 
-    /// Fails if the log accepts no entries. Takes no lock otherwise.
+    /// Fails if the log accepts no entries, after any allocation in progress that may change that.
+    /// Takes no lock while the log accepts entries.
     pub(super) fn check_appendable(&self) -> Result<(), Error> {
         if !self.is_refusing.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut state = self.lock();
-        self.turn(&mut state);
-        state.refusal().map_or(Ok(()), Err)
+        self.run_until(&mut self.lock(), Claim::Nothing, |state| match state.refusal() {
+            Some(error) => (!state.engine.is_retrying_allocation()).then_some(Err(error)),
+            None => Some(Ok(())),
+        })?
     }
 
     /// Like [`Driver::check_appendable`], but answers from the last turn, and leaves the next turn

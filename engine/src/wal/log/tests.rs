@@ -2,6 +2,7 @@
 //! takes the place of the background thread, so a call stays blocked until the test advances it.
 
 use std::io::{self, ErrorKind};
+use std::iter;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use super::*;
 use crate::Position;
 use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
-use crate::disk::{Class, Completion, FileId, Health, Op, Tag, Wake, relay};
+use crate::disk::{Class, Completion, FileId, Health, Op, RETRY_US, Tag, Wake, relay};
 use crate::fuzzing::IDENTITY;
 use crate::wal::commit::TERM;
 use crate::wal::cursor::Cursor;
@@ -695,9 +696,9 @@ fn reset_frees_a_file_for_its_own_record() {
     fixture.log.sync().unwrap();
 }
 
-/// Regression: no file was freed without a new segment, for which no file was free.
-#[test]
-fn trim_frees_a_file_after_a_torn_write_without_a_free_one() {
+/// Opens a log with seven entries after a torn write, so that its next write needs a new file. The
+/// disk has no space for that file.
+fn torn_without_a_free_file() -> Fixture {
     let fixture = on_small_disk(2);
     fixture.append(7, LARGE);
     fixture.log.sync().unwrap();
@@ -714,10 +715,106 @@ fn trim_frees_a_file_after_a_torn_write_without_a_free_one() {
         opened.unwrap().recovered.report.torn.is_some()
     };
     assert!((0..100).any(is_torn));
-    let log = Fixture::open_on(fixture.device.clone(), &small(), None).log;
+    Fixture::open_on(fixture.device.clone(), &small(), None)
+}
+
+/// Regression: no file was freed without a new segment, for which no file was free.
+#[test]
+fn trim_frees_a_file_after_a_torn_write_without_a_free_one() {
+    let log = torn_without_a_free_file().log;
     log.checkpoint(7, b"state").unwrap();
     log.trim().unwrap();
     log.append(&[vec![7; LARGE]]).and_then(|_| log.sync()).unwrap();
+}
+
+/// Checks that `call` fails while the disk stays full, and succeeds at its first attempt once the
+/// disk has space and the retry period has passed.
+#[track_caller]
+fn assert_resumes(fixture: &Fixture, call: impl Fn(&Log) -> Result<(), Error>) {
+    let call_later = |has_space: bool| {
+        // Handle the refusals in flight, as the background thread would.
+        while fixture.log.turn_in_background().is_zero() || fixture.device.in_flight() > 0 {
+            fixture.advance();
+        }
+        if has_space {
+            fixture.device.set_capacity(None);
+        }
+        fixture.device.advance(fixture.device.now_us() + RETRY_US);
+        call(&fixture.log)
+    };
+    assert!(matches!(call_later(false), Err(Error::Full)));
+    call_later(true).unwrap();
+}
+
+/// Returns logs that cannot sync their entries, because the disk has no space for the first file,
+/// for the next file, or for the next checkpoint.
+fn full_logs() -> impl Iterator<Item = Fixture> {
+    [(0, 4096), (2, 4096), (2, 4 << 20)].into_iter().map(|(files, checkpoint_bytes)| {
+        let fixture = on_small_disk(files);
+        fixture.log.driver.lock().engine.expect_checkpoint(checkpoint_bytes);
+        fixture.append(3_000, 1_000);
+        assert!(matches!(fixture.log.sync(), Err(Error::Full)));
+        fixture
+    })
+}
+
+/// Regression: a call reported the previous refusal while the next allocation was in flight.
+#[test]
+fn sync_resumes_once_the_disk_has_space() {
+    full_logs().for_each(|fixture| assert_resumes(&fixture, Log::sync));
+}
+
+#[test]
+fn started_sync_resumes_once_the_disk_has_space() {
+    for fixture in full_logs() {
+        assert_resumes(&fixture, |log| {
+            let mut durable = log.start_sync();
+            loop {
+                log.turn_in_background();
+                match durable.wait_timeout(Duration::ZERO) {
+                    Some(result) => return result,
+                    None => fixture.advance(),
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn append_resumes_once_the_disk_has_space() {
+    for fixture in full_logs() {
+        assert_resumes(&fixture, |log| log.append(&["a"]).map(drop));
+    }
+}
+
+#[test]
+fn truncation_resumes_once_the_disk_has_space() {
+    assert_resumes(&torn_without_a_free_file(), |log| log.truncate_after(6));
+}
+
+/// The next attempt is due before the previous one has removed its file.
+#[test]
+fn sync_fails_on_a_full_disk_that_is_slower_than_the_retry_period() {
+    for fixture in full_logs() {
+        let slow = || 2 * RETRY_US..=2 * RETRY_US;
+        let capacity_bytes = Some(fixture.device.used_bytes());
+        let faults = SimFaults { capacity_bytes, ..SimFaults::none() };
+        fixture.device.set_faults(SimFaults { write_us: slow(), other_us: slow(), ..faults });
+        for _ in 0..3 {
+            fixture.device.advance(fixture.device.now_us() + RETRY_US);
+            assert!(matches!(fixture.log.sync(), Err(Error::Full)));
+        }
+    }
+}
+
+#[test]
+fn metadata_changes_while_the_disk_is_full() {
+    for fixture in full_logs().chain(iter::once_with(torn_without_a_free_file)) {
+        for vote in [b"one", b"two"] {
+            fixture.log.set_metadata(vote).unwrap();
+            fixture.device.advance(fixture.device.now_us() + RETRY_US);
+        }
+    }
 }
 
 /// Regression: the trim had not left the full segment, because the disk became full only later.
