@@ -354,8 +354,9 @@ pub trait Disk {
     }
 }
 
-/// Implements the methods of [`Disk`] that submit nothing, for a wrapper around `$field`.
-macro_rules! forward_queries {
+/// Implements the methods of [`Disk`] that describe the backend and the directory, for a wrapper
+/// around `$field` that has its own file IDs or health.
+macro_rules! forward_backend_queries {
     ($field:ident) => {
         fn may_move(&self) -> bool {
             self.$field.may_move()
@@ -377,16 +378,24 @@ macro_rules! forward_queries {
             self.$field.is_direct()
         }
 
+        fn free_bytes(&self) -> Option<u64> {
+            self.$field.free_bytes()
+        }
+    };
+}
+pub(crate) use forward_backend_queries;
+
+/// Implements the methods of [`Disk`] that submit nothing, for a wrapper around `$field`.
+macro_rules! forward_queries {
+    ($field:ident) => {
+        $crate::disk::forward_backend_queries!($field);
+
         fn is_preallocated(&self, file: $crate::disk::FileId) -> bool {
             self.$field.is_preallocated(file)
         }
 
         fn layout(&self, file: $crate::disk::FileId) -> Option<$crate::disk::Layout> {
             self.$field.layout(file)
-        }
-
-        fn free_bytes(&self) -> Option<u64> {
-            self.$field.free_bytes()
         }
 
         fn health(&self) -> $crate::disk::Health {

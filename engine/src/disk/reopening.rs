@@ -30,8 +30,8 @@ use rustix::io::Errno;
 use super::expected::is_slot;
 use super::limited::can_suspend;
 use super::{
-    Class, Completion, Disk, Done, FileId, Health, Layout, Op, OpenMode, Shortage, Tag, Wake,
-    WriteSync, data_dir,
+    Class, Completion, Disk, Done, FileId, Health, Layout, Op, OpenMode, Shortage, Tag, WriteSync,
+    data_dir, forward_backend_queries,
 };
 
 /// A disk that keeps at most `open_max` log files open, and briefly one more that is new.
@@ -331,25 +331,7 @@ impl<D: Disk> Disk for Reopening<D> {
         }
     }
 
-    fn may_move(&self) -> bool {
-        self.disk.may_move()
-    }
-
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        self.disk.is_direct()
-    }
+    forward_backend_queries!(disk);
 
     /// A closed file is a finished slot, so the answer only decides whether it gets zeros.
     fn is_preallocated(&self, file: FileId) -> bool {
@@ -358,10 +340,6 @@ impl<D: Disk> Disk for Reopening<D> {
 
     fn layout(&self, file: FileId) -> Option<Layout> {
         self.disk.layout(self.inner(file)?)
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes()
     }
 
     fn unused_bytes(&self) -> Option<u64> {

@@ -39,21 +39,7 @@ impl Disk for Scarce {
         self.disk.wait(timeout);
     }
 
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        true
-    }
+    forward_backend_queries!(disk);
 
     fn health(&self) -> Health {
         Health { awaits_descriptor: self.is_out.load(Ordering::Relaxed), ..Health::default() }

@@ -1,7 +1,7 @@
 //! Checks the log and its driver on a simulated disk. Where the order of threads matters, the test
 //! takes the place of the background thread, so a call stays blocked until the test advances it.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::iter;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
@@ -15,7 +15,9 @@ use super::*;
 use crate::Position;
 use crate::disk::open::{Backend, open_disk};
 use crate::disk::simulated::{OpKind, SimDisk, SimFaults, SimHandle};
-use crate::disk::{Class, Completion, FileId, Health, Op, RETRY_US, Tag, Wake, relay};
+use crate::disk::{
+    Class, Completion, FileId, Health, Op, RETRY_US, Tag, forward_backend_queries, relay,
+};
 use crate::fuzzing::IDENTITY;
 use crate::wal::commit::TERM;
 use crate::wal::cursor::Cursor;
@@ -44,21 +46,7 @@ impl Disk for MovableDisk {
         self.disk.wait(timeout);
     }
 
-    fn waker(&self) -> Arc<dyn Wake> {
-        self.disk.waker()
-    }
-
-    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn backend(&self) -> &'static str {
-        self.disk.backend()
-    }
-
-    fn is_direct(&self) -> bool {
-        self.disk.is_direct()
-    }
+    forward_backend_queries!(disk);
 
     fn is_preallocated(&self, file: FileId) -> bool {
         self.disk.is_preallocated(file)
