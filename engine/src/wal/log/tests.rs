@@ -535,38 +535,25 @@ fn checkpoint_in_progress_prevents_a_truncation_of_its_entries() {
 }
 
 #[test]
-fn checkpoint_fails_if_its_entry_is_replaced_while_it_waits() {
-    let fixture = Fixture::new(&small());
-    let log = &*fixture.log;
-    fixture.append(3, 1);
-    thread::scope(|scope| {
-        let running = log.checkpoints.lock();
-        let call = scope.spawn(|| log.checkpoint(3, b"stale"));
-        wait::until("the call has synced", || log.durable_index() == 3);
-        log.truncate_after(2).unwrap();
-        fixture.append(1, 1);
-        log.sync().unwrap();
-        drop(running);
-        assert!(matches!(call.join().unwrap(), Err(Error::Beyond { index: 3, last: 2 })));
-    });
-}
-
-#[test]
-fn trim_fails_if_its_entry_is_replaced_while_it_waits() {
-    let fixture = Fixture::new(&small());
-    let log = &*fixture.log;
-    fixture.append(3, 1);
-    thread::scope(|scope| {
-        let running = log.checkpoints.lock();
-        let call = scope.spawn(|| log.trim_before(4));
-        wait::until("the call has synced", || log.durable_index() == 3);
-        log.truncate_after(2).unwrap();
-        fixture.append(1, 1);
-        log.sync().unwrap();
-        drop(running);
-        assert!(matches!(call.join().unwrap(), Err(Error::Beyond { index: 3, last: 2 })));
-    });
-    assert_eq!(log.first_index(), 1);
+fn checkpoint_and_trim_fail_if_their_entry_is_replaced_while_they_wait() {
+    type Call = fn(&Log) -> Result<(), Error>;
+    let calls: [Call; 2] = [|log| log.checkpoint(3, b"stale"), |log| log.trim_before(4)];
+    for call in calls {
+        let fixture = Fixture::new(&small());
+        let log = &*fixture.log;
+        fixture.append(3, 1);
+        thread::scope(|scope| {
+            let running = log.checkpoints.lock();
+            let call = scope.spawn(|| call(log));
+            wait::until("the call has synced", || log.durable_index() == 3);
+            log.truncate_after(2).unwrap();
+            fixture.append(1, 1);
+            log.sync().unwrap();
+            drop(running);
+            assert!(matches!(call.join().unwrap(), Err(Error::Beyond { index: 3, last: 2 })));
+        });
+        assert_eq!(log.first_index(), 1);
+    }
 }
 
 /// Regression: both calls first synced the entries that they would discard, and failed forever.
