@@ -236,7 +236,7 @@ impl Compactor {
         // Use the value from the previous check, so that running watches have one more interval to
         // read the released history before it is freed.
         let released_below = if is_regular {
-            let by_revisions = state.revision().saturating_sub(limits.revisions);
+            let by_revisions = state.floor_by_revisions(limits.revisions);
             let latest = state.hidden_below().unwrap_or(0).max(by_revisions);
             mem::replace(&mut self.released_below, latest)
         } else {
@@ -244,8 +244,11 @@ impl Compactor {
         };
         let ClusterRetention { changes, value_bytes, .. } = limits;
         let keep = Retention { since_ms: limits.since_ms.unwrap_or(0), changes, value_bytes };
-        let by_memory = fitting.map(|changes| floor_within(&state, changes));
-        let target = state.compactable(&keep).max(by_memory).max(by_space).unwrap_or(0);
+        let by_memory = fitting.map(|changes| state.floor_within(changes));
+        // Leases also end in revisions without changes, which no other limit compacts.
+        let by_leases = state.compactable_leases(changes.max(ENDED_LEASES_MIN));
+        let target = state.compactable(&keep).max(by_memory).max(by_space).max(by_leases);
+        let target = target.unwrap_or(0);
         let revision = if needs_room {
             state.compactable_to(target.max(released_below))
         } else {
@@ -284,7 +287,7 @@ impl Compactor {
             || refuses_growth(cx.raft, cx.engine);
         // Wait until the changes of the previous step are freed, because only that frees space.
         let step = (is_short && state.feed().window_keeps_values() && state.untrimmed() == 0)
-            .then(|| floor_within(state, retained - retained / WINDOW_STEP_DIVISOR));
+            .then(|| state.floor_within(retained - retained / WINDOW_STEP_DIVISOR));
         // Checkpoints would have to hold a window that begins before its runs.
         let dropped =
             cx.raft.peers().next().is_none().then(|| state.feed().runs().discarded_below());
@@ -328,14 +331,6 @@ impl Compactor {
             self.next_reclaim = None;
         }
     }
-}
-
-/// Returns the floor of a window that has fewer than `changes` changes. It also passes the revision
-/// that straddles the limit, which may be a large delete.
-fn floor_within(state: &State, changes: u64) -> u64 {
-    let keep = Retention { since_ms: 0, changes, value_bytes: u64::MAX };
-    let straddling = state.compactable(&keep).unwrap_or(state.oldest_revision() + 1);
-    straddling.min(state.revision()) + 1
 }
 
 #[cfg(test)]

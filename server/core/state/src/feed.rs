@@ -17,6 +17,7 @@
 //! - A run is kept while it holds a change of the window or the feed, unless the disk is short of
 //!   space. The slots of its values are kept while it holds a change of the feed.
 //! - A change of the feed is freed from memory only once a run holds it, unless the disk is full.
+//! - Runs cover the revisions without changes too, because a hole between runs is a gap.
 //! - A gap is reported as missing, never as compacted, and never skipped.
 
 use std::ops::Range;
@@ -170,22 +171,34 @@ impl<'a> Feed<'a> {
         let (first, end) = (history.number_after(hole.start), history.number_after(last));
         let mut count = end.min(purged).saturating_sub(first).min(changes_max);
         let is_urgent = hole.start < position_before(history.kept_from()) || hole.end == last;
-        if count == 0 || count < changes_min && !is_urgent {
+        let has_no_changes = first == end && hole.start < last && last.changes == 0;
+        if count == 0 && !has_no_changes || count < changes_min.max(1) && !is_urgent {
             return None;
         }
-        let mut revision = changes.get(first + count - 1)?.revision();
-        let mut is_cut = changes.get(first + count).is_some_and(|next| next.revision() == revision);
-        if is_cut && revision > hole.start.revision + 1 {
-            // A watch delivers a revision in one page only if one run holds it.
-            count = changes.first_of(revision) - first;
-            (revision, is_cut) = (revision - 1, false);
-        }
+        // A run ends with its last change, so that compacting it leaves later revisions alone.
+        let end = match count.checked_sub(1) {
+            None => last,
+            Some(others) => {
+                let revision = changes.get(first + others)?.revision();
+                let earlier = changes.first_of(revision).saturating_sub(first);
+                if changes.get(first + count).is_none_or(|next| next.revision() > revision) {
+                    revision.into()
+                } else if earlier > 0 {
+                    // A watch delivers a revision in one page only if one run holds it.
+                    count = earlier;
+                    changes.get(first + count - 1)?.revision().into()
+                } else {
+                    let start = hole.start.max((revision - 1).into());
+                    ChangePosition { changes: start.changes + count, ..start }
+                }
+            }
+        };
         Some(Unwritten {
             changes: changes.share(first, usize::try_from(count).ok()?),
-            meta_spans: history.meta_spans_of(hole.start.revision + 1, revision),
+            meta_spans: history.meta_spans_of(hole.start.revision + 1, revision_after(end) - 1),
             first_number: first,
             start: hole.start,
-            is_cut,
+            end,
         })
     }
 
@@ -200,16 +213,17 @@ impl<'a> Feed<'a> {
         history.memory_bytes() / (history.changes().end() - history.changes().first()).max(1)
     }
 
-    /// Returns whether a change has left the window, and stays in memory until a run holds it.
+    /// Returns whether a revision has left the window, and only memory has it until a run does.
     pub fn has_backlog(self) -> bool {
-        self.store.history.as_ref().is_some_and(|it| self.written_changes() < it.untrimmed())
+        self.backlog_start().is_some()
     }
 
     /// Returns the revision to compact the feed to, so that it keeps no run whose changes are all
     /// older than the cluster time `since_ms`.
     pub fn compactable_by_age(self, since_ms: u64) -> Option<u64> {
         let runs = self.runs.after(position_before(self.first_revision()));
-        runs.take_while(|run| run.last_ms < since_ms).last().map(|run| run.end.revision + 1)
+        let expired = runs.take_while(|run| run.last_ms < since_ms);
+        expired.filter(|run| run.last_ms > 0).last().map(|run| run.end.revision + 1)
     }
 
     /// Returns the revision to compact the feed to, so that it keeps at most `bytes_max` bytes on
@@ -229,20 +243,14 @@ impl<'a> Feed<'a> {
 
     /// Returns about the cluster time of the oldest change in a run, in milliseconds.
     pub fn oldest_ms(self) -> Option<u64> {
-        self.runs.after(position_before(self.first_revision())).next().map(|run| run.last_ms)
+        let runs = self.runs.after(position_before(self.first_revision()));
+        runs.map(|run| run.last_ms).find(|ms| *ms > 0)
     }
 
     /// Returns how many of the oldest changes in memory do not wait for a run.
     pub(crate) fn written_changes(self) -> u64 {
-        match &self.store.history {
-            Some(history)
-                if history.feed_from() < history.kept_from()
-                    && !mutant::is(Mutant::UnwrittenChangeFreed) =>
-            {
-                history.number_after(self.hole(history).start) - history.changes().first()
-            }
-            Some(_) | None => u64::MAX,
-        }
+        let backlog = self.store.history.as_ref().zip(self.backlog_start());
+        backlog.map_or(u64::MAX, |(it, start)| it.number_after(start) - it.changes().first())
     }
 
     /// Returns the first revision that a checkpoint must hold, if runs hold the window before it.
@@ -251,6 +259,14 @@ impl<'a> Feed<'a> {
         let start = position_before(history.kept_from());
         let written = self.runs.hole(start).start.revision;
         (written > start.revision).then_some(written + 1)
+    }
+
+    /// Returns the first position below the window that waits for a run.
+    fn backlog_start(self) -> Option<ChangePosition> {
+        let history = self.store.history.as_ref().filter(|it| it.feed_from() < it.kept_from())?;
+        let start = self.hole(history).start;
+        let is_waiting = start < position_before(history.kept_from());
+        (is_waiting && !mutant::is(Mutant::UnwrittenChangeFreed)).then_some(start)
     }
 
     /// Returns the first positions in memory that need a run.

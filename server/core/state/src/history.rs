@@ -8,6 +8,9 @@
 //! This is the *window*: the part of the history that is in memory. The [feed](crate::feed) is on
 //! disk, and only its floor, `feed_from`, is stored here.
 //!
+//! A revision may have no changes, because an append to a log takes one. Any number of such
+//! revisions may precede, separate or follow the changes.
+//!
 //! Invariants:
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
@@ -34,6 +37,8 @@ use crate::record_size;
 
 pub(crate) mod backfill;
 pub(crate) mod page;
+pub(crate) mod retention;
+pub(crate) mod starts;
 
 #[derive(Clone)]
 pub(crate) struct History {
@@ -42,8 +47,8 @@ pub(crate) struct History {
     held_from: u64,
     feed_from: u64,
     first_kept: u64,
-    /// The position just after the last change that was freed.
-    freed: ChangePosition,
+    /// The position from which `changes` has every change.
+    first_position: ChangePosition,
     changes: Changes,
     tombstones: Tombstones,
     meta_spans: MetaSpans,
@@ -80,18 +85,6 @@ pub struct HistoryExtent {
     pub ms: Option<u64>,
     /// The number of retained changes.
     pub changes: u64,
-}
-
-/// The retention limits of the history.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Retention {
-    /// Changes before this cluster time, in milliseconds, may be compacted.
-    pub since_ms: u64,
-    /// The maximum number of retained changes.
-    pub changes: u64,
-    /// The maximum total size, in bytes, of the overwritten and deleted values that the history
-    /// retains.
-    pub value_bytes: u64,
 }
 
 /// The time and user of the retained revisions, run-length encoded.
@@ -151,7 +144,7 @@ impl History {
             held_from: kept_from,
             feed_from: kept_from,
             first_kept: 0,
-            freed: ChangePosition::default(),
+            first_position: position_before(kept_from),
             changes: Changes::default(),
             tombstones: Tombstones::default(),
             meta_spans: MetaSpans::new(),
@@ -165,6 +158,7 @@ impl History {
     pub(crate) fn partial(floor: u64, kept_from: u64, held_from: u64) -> History {
         let mut history = History::new(floor, kept_from);
         history.hold_from(held_from);
+        history.first_position = position_before(history.held_from);
         if !history.is_complete() {
             history.changes = Changes::extensible_at_front();
             history.first_kept = history.changes.first();
@@ -197,10 +191,23 @@ impl History {
         self.meta_spans.back().map_or_default(|span| span.meta)
     }
 
-    /// Sets the time and user of the newest revision in a history that has none of its changes.
-    /// Later revisions then share timestamps exactly as on the other nodes.
-    pub(crate) fn seed_meta(&mut self, meta: RevisionMeta) {
-        self.meta_spans = MetaSpans::from([MetaSpan { revision: self.held_floor(), meta }]);
+    /// Returns whether the history of a store at `revision` retains a revision. Only then do all
+    /// nodes agree on [`History::newest_meta`].
+    pub(crate) fn has_revisions(&self, revision: u64) -> bool {
+        position_before(self.kept_from).revision < revision
+    }
+
+    /// Returns whether no retained revision precedes `revision`.
+    pub(crate) fn begins_with(&self, revision: u64) -> bool {
+        !self.has_revisions(revision - 1)
+    }
+
+    /// Sets the newest time and user in the restored history of a store at `revision`, unless a
+    /// change has supplied them. Later revisions then share timestamps as on the other nodes.
+    pub(crate) fn seed_meta(&mut self, meta: RevisionMeta, revision: u64) {
+        if self.len() == 0 && self.has_revisions(revision) {
+            self.meta_spans = MetaSpans::from([MetaSpan { revision: self.held_floor(), meta }]);
+        }
     }
 
     /// Returns the oldest revision that can be read.
@@ -228,10 +235,16 @@ impl History {
         self.kept_from.min(self.feed_from)
     }
 
-    /// Returns the position just before the oldest change in memory, which may be compacted.
+    /// Returns the position from which all changes are in memory. Some may be compacted.
     pub(crate) fn first_position(&self) -> ChangePosition {
-        let first = self.changes.get(self.changes.first());
-        position_before(first.map_or(self.held_from, Change::revision)).max(self.freed)
+        self.first_position
+    }
+
+    /// Forgets which compacted revisions have no changes, once all compacted changes are freed.
+    pub(crate) fn forget_compacted(&mut self) {
+        if self.untrimmed() == 0 {
+            self.first_position = self.first_position.max(position_before(self.kept_from));
+        }
     }
 
     /// Returns the number of the first change after `position`. Unlike [`Changes::first_after`],
@@ -239,7 +252,8 @@ impl History {
     ///
     /// Requires: `position` is not before [`History::first_position`].
     pub(crate) fn number_after(&self, position: ChangePosition) -> u64 {
-        let freed = if position.revision == self.freed.revision { self.freed.changes } else { 0 };
+        let first = self.first_position;
+        let freed = if position.revision == first.revision { first.changes } else { 0 };
         self.changes.first_after(ChangePosition { changes: position.changes - freed, ..position })
     }
 
@@ -308,31 +322,6 @@ impl History {
     pub(crate) fn retained(&self) -> HistoryExtent {
         let first = self.meta_spans.front().map(|span| span.meta.ms);
         HistoryExtent { revision: self.floor, ms: first, changes: self.len() }
-    }
-
-    /// Returns the revision to compact to so that the history meets the retention limits, or `None`
-    /// if it already does. `next` is the current revision plus one.
-    pub(crate) fn compactable(&self, keep: &Retention, next: u64) -> Option<u64> {
-        // Find the first revisions that were created at or after the time `since_ms`. The revision
-        // just before them is the state at that time, so it must stay readable.
-        let later = self.meta_spans.partition_point(|span| span.meta.ms < keep.since_ms);
-        let by_age = match self.meta_spans.get(later) {
-            // The missing changes may be just as recent.
-            Some(_) if later == 0 && !self.is_complete() => 0,
-            Some(span) => span.revision - 1,
-            None => next,
-        };
-        let by_count = match self.len().saturating_sub(keep.changes) {
-            0 => 0,
-            many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
-        };
-        // Test whether overwritten and deleted values exceed their size limit; if so, half of the
-        // retained revisions are compacted. The test waits until earlier compactions are freed,
-        // because their values still count toward the size.
-        let has_too_much = self.superseded.slot_bytes > keep.value_bytes && self.untrimmed() == 0;
-        let by_bytes = if has_too_much { self.kept_from.midpoint(next + 1) } else { 0 };
-        let kept_from = by_age.max(by_count).max(by_bytes);
-        (kept_from > self.kept_from).then_some(kept_from)
     }
 
     /// Prefetches the positions of the tombstones of `keys` into the CPU cache.
@@ -425,7 +414,7 @@ impl History {
         // The first retained revision always gets its own time and user record. Otherwise the
         // records would differ between nodes that have freed different numbers of compacted
         // changes.
-        let is_first = span.revision <= self.kept_from;
+        let is_first = self.begins_with(span.revision);
         let RevisionMeta { ms, user } = span.meta;
         let is_other = |MetaSpan { meta: last, .. }: &MetaSpan| {
             last.user != user || ms.saturating_sub(last.ms) >= REVISION_TIME_STEP_MS
@@ -478,13 +467,15 @@ impl History {
                 self.encoded_bytes -= record_size::change_bytes_max(first);
                 self.heap_bytes -= first.heap_bytes();
             }
-            let revision = first.revision() - 1;
-            let earlier = if revision == self.freed.revision { self.freed.changes } else { 0 };
-            self.freed = ChangePosition { revision, changes: earlier + 1 };
+            self.first_position = self.first_position.max((first.revision() - 1).into());
+            self.first_position.changes += 1;
             self.changes.drop_first();
         }
         // A compacted change keeps its time and user until it is freed, because a run needs them.
         let oldest = self.changes.get(self.changes.first()).map_or(u64::MAX, Change::revision);
+        if self.first_position.changes > 0 && oldest > self.first_position.revision + 1 {
+            self.first_position = (self.first_position.revision + 1).into();
+        }
         let oldest = oldest.min(self.kept_from);
         while self.meta_spans.get(1).is_some_and(|second| second.revision <= oldest) {
             self.meta_spans.pop_front();

@@ -92,7 +92,8 @@ pub use feed::unwritten::Unwritten;
 pub use feed::{Feed, revision_after};
 pub use history::backfill::Backfill;
 pub use history::page::{HistoryPage, InvalidHistory, NextPage};
-pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
+pub use history::retention::Retention;
+pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, RevisionMeta};
 pub use import::{
     IMPORT_VERSION_MAX, ImportMarker, LocatedChange, encode_import_changes, import_changes,
     import_problem,

@@ -347,10 +347,8 @@ impl Restorer {
         let history =
             self.history.map(|history| history.finish(&store.keys, Some(self.recent))).transpose();
         store.history = history.map_err(RestoreError::Items)?;
-        if let Some(history) =
-            store.history.as_mut().filter(|it| !it.is_complete() && it.len() == 0)
-        {
-            history.seed_meta(header.newest_meta);
+        if let Some(history) = &mut store.history {
+            history.seed_meta(header.newest_meta, store.revision);
         }
         if header.hidden_below > Some(store.revision) {
             return Err(RestoreError::Counter);

@@ -1,8 +1,9 @@
 //! The versioned key-value store. [`Edit`] is the only way to modify keys, except in an import.
 //!
 //! Invariants:
-//! - The revision increases by one for each [`Edit`] that changes a key. Only a revision bump
-//!   or an import increases it otherwise.
+//! - The revision increases by one for each [`Edit`] that changes a key or
+//!   [takes a revision](Edit::take_revision). Only a revision bump or an import increases it
+//!   otherwise.
 //! - The first feature level keeps no history, so that its state matches that of the first release.
 
 use std::cmp::Ordering;
@@ -27,8 +28,11 @@ use crate::log_format::LOG_KEYS;
 use crate::rbac::{AccessControl, LogRange, RESERVED_KEYS, Record};
 use crate::value::ValueRef;
 
+mod error;
 mod tree;
 
+pub use error::RevisionError;
+pub(crate) use error::compacted;
 pub(crate) use tree::{TreeEdit, ZnodeHints};
 
 #[derive(Clone)]
@@ -42,6 +46,8 @@ pub(crate) struct Store {
     access_control: AccessControlCache,
     /// The number of keys that this node has purged out of order.
     pub(crate) purged_out_of_order: u64,
+    /// Whether the unfinished edit, which may be paused, takes a revision even without a change.
+    is_revision_taken: bool,
 }
 
 /// The access control table, built on first use and invalidated when one of the reserved keys that
@@ -73,51 +79,6 @@ pub struct ScannedKey<'a> {
     pub cost: usize,
 }
 
-/// The reason why a revision cannot be read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RevisionError {
-    /// The revision is in the future.
-    #[error("revision {revision} is in the future; the current revision is {newest}")]
-    Future {
-        /// The requested revision.
-        revision: u64,
-        /// The store's current revision.
-        newest: u64,
-    },
-    /// The revision has been compacted.
-    #[error("revision {revision} has been compacted; the oldest available revision is {oldest}")]
-    Compacted {
-        /// The requested revision.
-        revision: u64,
-        /// The oldest available revision.
-        oldest: u64,
-    },
-    /// The revision has been compacted, and the feed reaches further back than the window.
-    #[error(
-        "revision {revision} has been compacted; the oldest available revision is {oldest} for \
-         reads and previous values, and {watch_from} for other watches"
-    )]
-    BeforeWindow {
-        /// The requested revision.
-        revision: u64,
-        /// The oldest revision in the window.
-        oldest: u64,
-        /// The oldest revision in the feed.
-        watch_from: u64,
-    },
-    /// The revision is retained, but this node has not received its history yet.
-    #[error(
-        "this node is still receiving the history of revision {revision}; retry, or use another node"
-    )]
-    Missing {
-        /// The requested revision.
-        revision: u64,
-    },
-    /// The cluster's feature level is too low to keep MVCC history.
-    #[error("this node has no history yet, because it is catching up or the cluster is starting")]
-    NoHistory,
-}
-
 /// The revision of a new store. No change has this revision.
 const FIRST_REVISION: u64 = 1;
 
@@ -130,6 +91,7 @@ impl Store {
             hidden_below: None,
             access_control: AccessControlCache::default(),
             purged_out_of_order: 0,
+            is_revision_taken: false,
         }
     }
 
@@ -635,14 +597,22 @@ impl Edit<'_> {
         self.changes
     }
 
+    /// Makes the edit create a revision even if it changes no key.
+    #[cfg_attr(not(any(test, feature = "simulated")), expect(dead_code, reason = "no caller yet"))]
+    pub(crate) fn take_revision(&mut self) {
+        self.store.is_revision_taken = true;
+    }
+
+    /// Returns whether [`Edit::finish`] will create a revision.
     pub(crate) fn is_changed(&self) -> bool {
-        self.changes > 0
+        self.changes > 0 || self.store.is_revision_taken
     }
 
     /// Rolls back all changes in reverse order.
     ///
     /// Requires: the store keeps history.
     pub(crate) fn undo(self) {
+        self.store.is_revision_taken = false;
         let Store { keys, history, .. } = self.store;
         let history = history.as_mut().expect("transactions require history");
         for _ in 0..self.changes {
@@ -657,12 +627,17 @@ impl Edit<'_> {
         self.changes
     }
 
-    /// Commits the edit and returns the store's revision, which is incremented if a key changed.
+    /// Commits the edit and returns the store's revision, which is incremented if the edit
+    /// [is changed](Edit::is_changed).
     pub(crate) fn finish(self) -> u64 {
-        let Store { revision, history, .. } = self.store;
-        if self.changes > 0 && !mutant::is(Mutant::RevisionReused) {
+        let Store { revision, history, is_revision_taken, .. } = self.store;
+        if (mem::take(is_revision_taken) || self.changes > 0) && !mutant::is(Mutant::RevisionReused)
+        {
             *revision += 1;
-            if let Some(history) = history {
+            // A revision without changes has no events, and so usually needs no time.
+            if let Some(history) = history
+                && (self.changes > 0 || history.begins_with(*revision))
+            {
                 history.record_meta(MetaSpan { revision: *revision, meta: self.meta });
             }
         }
@@ -671,16 +646,6 @@ impl Edit<'_> {
 
     fn next_position(&self) -> WrittenAt {
         WrittenAt { revision: self.revision(), sub_revision: sub_revision(self.changes) }
-    }
-}
-
-/// Returns the error for a `revision` below `oldest`, the first one in the window.
-pub(crate) fn compacted(history: &History, revision: u64, oldest: u64) -> RevisionError {
-    match history.feed_from() {
-        watch_from if watch_from < history.kept_from() => {
-            RevisionError::BeforeWindow { revision, oldest, watch_from }
-        }
-        _ => RevisionError::Compacted { revision, oldest },
     }
 }
 

@@ -51,7 +51,7 @@ pub struct Runs {
 pub(crate) struct RunEntry {
     start: ChangePosition,
     pub(super) end: ChangePosition,
-    /// The cluster time of the last change, in milliseconds.
+    /// The cluster time of the last change, in milliseconds, or 0 if the run has no change.
     pub(super) last_ms: u64,
     location: Location,
     bytes: u32,

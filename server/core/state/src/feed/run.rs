@@ -26,7 +26,10 @@ use crate::packing::{
 };
 use crate::value::{Digest, Stored, ValueRef};
 
-const VERSION: u8 = 1;
+/// The version of a run in which every revision has a change.
+const VERSION_DENSE: u8 = 1;
+/// The version of any other run.
+const VERSION_SPARSE: u8 = 2;
 
 // The flags that start a change or a previous item.
 const HAS_ITEM: u8 = 1;
@@ -35,6 +38,7 @@ const HAS_LENGTH: u8 = 1 << 2;
 const IS_LOCATED: u8 = 1 << 3;
 const BEGINS_REVISION: u8 = 1 << 4;
 const HAS_META: u8 = 1 << 5;
+const SKIPS_REVISIONS: u8 = 1 << 6;
 const ITEM_FLAGS: u8 = HAS_ITEM | HAS_EXPIRY | HAS_LENGTH | IS_LOCATED;
 
 /// A run ends with the first revision that takes it to this size.
@@ -42,6 +46,8 @@ const RUN_BYTES: usize = 256 << 10;
 /// An upper bound on the headers of a run and its value record, and on one change with its previous
 /// item. It excludes the key and a large value.
 const OVERHEAD_BYTES: usize = 512;
+
+const WRONG_POSITIONS: Problem = "its changes do not match its positions";
 
 /// A run is corrupt, or does not fit the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -86,6 +92,7 @@ pub struct Run {
 
 /// The changes of a run, with their previous items.
 pub(crate) struct WholeRun {
+    pub(crate) positions: Range<ChangePosition>,
     pub(crate) changes: Vec<Change>,
     pub(crate) meta_spans: Vec<MetaSpan>,
 }
@@ -129,6 +136,8 @@ pub(super) struct RunEncoder {
     /// The position after the last change, as if its revision had further changes.
     next: ChangePosition,
     count: usize,
+    /// Whether a revision without changes precedes one of the changes.
+    has_skipped: bool,
     key: Vec<u8>,
     meta: Option<RevisionMeta>,
     changes: (Vec<u8>, Context),
@@ -199,12 +208,12 @@ impl Run {
         Run::read(bytes).map_err(InvalidRun)
     }
 
-    /// Returns the position just before the first change.
+    /// Returns the position at which the run begins.
     pub fn start(&self) -> ChangePosition {
         self.start
     }
 
-    /// Returns the position just after the last change.
+    /// Returns the position at which the run ends.
     pub fn end(&self) -> ChangePosition {
         self.end
     }
@@ -247,7 +256,9 @@ impl Run {
             requests.extend(change.after.and_then(|item| item.value_request(&change.key.bytes())));
             (next, bytes, revision) = (next + 1, bytes + added, change.revision);
         }
-        (wanted.start..self.position_at(next), requests)
+        // The revisions without changes before the next change may reach beyond the request.
+        let end = self.position_at(next);
+        (wanted.start..if wanted.end.changes == 0 { end.min(wanted.end) } else { end }, requests)
     }
 
     /// Encodes the changes that [`Run::select`] has selected as a run for a peer. `values` are the
@@ -314,14 +325,16 @@ impl Run {
             Ok(())
         });
         converted.map_err(InvalidRun)?;
-        Ok(WholeRun { changes, meta_spans: self.meta_spans })
+        Ok(WholeRun { positions: self.start..self.end, changes, meta_spans: self.meta_spans })
     }
 
     fn read(bytes: Bytes) -> Result<Run, Problem> {
         let reader = &mut Cursor::new(&bytes);
-        if reader.u8() != Some(VERSION) {
-            return Err("it has an unknown version");
-        }
+        let (is_sparse, skip_flag) = match reader.u8() {
+            Some(VERSION_DENSE) => (false, 0),
+            Some(VERSION_SPARSE) => (true, SKIPS_REVISIONS),
+            _ => return Err("it has an unknown version"),
+        };
         let (start, end) = (read_position(reader)?, read_position(reader)?);
         // A change takes at least three bytes.
         let count = length(reader, bytes.len() / 3)?;
@@ -329,10 +342,15 @@ impl Run {
         let (mut key, mut context, mut at) = (Vec::new(), Context::default(), start);
         for _ in 0..count {
             let flags = reader.u8().ok_or(LENGTH_MISMATCH)?;
-            if flags & !(ITEM_FLAGS | BEGINS_REVISION | HAS_META) != 0 {
+            if flags & !(ITEM_FLAGS | BEGINS_REVISION | HAS_META | skip_flag) != 0 {
                 return Err("it has unknown flags");
             }
+            let skipped = if flags & SKIPS_REVISIONS == 0 { 0 } else { varint(reader)? };
             let revision = at.revision + 1 + u64::from(flags & BEGINS_REVISION != 0);
+            let revision = revision.saturating_add(skipped);
+            if revision > end.revision + 1 {
+                return Err(WRONG_POSITIONS);
+            }
             at = position_of(at, revision);
             at.changes += 1;
             if flags & HAS_META != 0 {
@@ -344,8 +362,10 @@ impl Run {
             changes.push(RunChange { key: CompactKey::new(&key), revision, after });
         }
         let begins_at_start = changes.first().is_some_and(|it| it.revision == start.revision + 1);
-        if !begins_at_start || end != at && end != (at.revision + 1).into() {
-            return Err("its changes do not match its positions");
+        let is_dense = begins_at_start && (end == at || end == (at.revision + 1).into());
+        let fits = start < end && (end == at || end > at && end.changes == 0);
+        if !(is_dense || is_sparse && fits) {
+            return Err(WRONG_POSITIONS);
         }
         let previous_at = bytes.len() - reader.remaining();
         Ok(Run { bytes, start, end, changes, meta_spans, previous_at })
@@ -376,7 +396,7 @@ impl Run {
         upto(after.revision).saturating_add(within).min(upto(after.revision.saturating_add(1)))
     }
 
-    /// Returns the position after the first `index` changes.
+    /// Returns the position just before the change at `index`, or else the end.
     fn position_at(&self, index: usize) -> ChangePosition {
         let Some(next) = self.changes.get(index) else { return self.end };
         let first = position_of(self.start, next.revision);
@@ -443,13 +463,13 @@ impl RunEncoder {
     }
 
     /// Returns the revision of the last change.
-    pub(super) fn revision(&self) -> u64 {
+    fn revision(&self) -> u64 {
         self.next.revision + 1
     }
 
-    /// Returns the position of the next change, given its revision.
-    pub(super) fn position_before(&self, revision: u64) -> ChangePosition {
-        position_of(self.next, revision)
+    /// Returns the position just after the last change, given the revision of the next one.
+    pub(super) fn end_before(&self, revision: u64) -> ChangePosition {
+        position_of(self.next, revision.min(self.revision() + 1))
     }
 
     /// Whether the run should end before a change of `revision`.
@@ -467,7 +487,7 @@ impl RunEncoder {
 
     /// Adds a change. `after` is `None` for a delete.
     ///
-    /// Requires: `revision` is that of the last change or the next one.
+    /// Requires: `revision` is that of the last change or a later one.
     #[inline]
     pub(super) fn put(
         &mut self,
@@ -477,13 +497,19 @@ impl RunEncoder {
         after: Option<ItemRef<'_>>,
     ) {
         let begins = revision > self.revision();
-        self.next = self.position_before(revision);
+        let skipped = revision.saturating_sub(self.revision() + 1);
+        self.has_skipped |= skipped > 0 || begins && self.count == 0;
+        self.next = position_of(self.next, revision);
         self.next.changes += 1;
         let meta = (begins || self.count == 0).then(meta).filter(|meta| self.meta != Some(*meta));
         self.count += 1;
         let (out, context) = &mut self.changes;
         let flags = flag(BEGINS_REVISION, begins) | flag(HAS_META, meta.is_some());
+        let flags = flags | flag(SKIPS_REVISIONS, skipped > 0);
         out.push(flags | after.as_ref().map_or(0, |item| item_flags(item, context)));
+        if skipped > 0 {
+            put_varint(skipped, out);
+        }
         if let Some(RevisionMeta { ms, user }) = meta {
             put_varint(ms, out);
             put_varint(user, out);
@@ -519,7 +545,8 @@ impl RunEncoder {
     pub(super) fn finish(&self, end: ChangePosition) -> EncodedRun {
         let ((changes, _), (previous, _), start) = (&self.changes, &self.previous, self.start);
         let mut bytes = Vec::with_capacity(OVERHEAD_BYTES + changes.len() + previous.len());
-        bytes.push(VERSION);
+        let is_sparse = self.has_skipped || self.count == 0 || end > self.revision().into();
+        bytes.push(if is_sparse { VERSION_SPARSE } else { VERSION_DENSE });
         for number in [start.revision, start.changes, end.revision, end.changes, self.count as u64]
         {
             put_varint(number, &mut bytes);

@@ -9,15 +9,14 @@ use crate::history::{MetaSpan, RevisionMeta};
 /// A batch ends with the run that takes it to this many bytes, which bounds its memory.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Consecutive changes that no run holds yet.
+/// Consecutive changes that no run holds yet, or else revisions without changes.
 #[derive(Debug)]
 pub struct Unwritten {
     pub(super) changes: SharedChanges,
     pub(super) meta_spans: Vec<MetaSpan>,
     pub(super) first_number: u64,
     pub(super) start: ChangePosition,
-    /// Whether the revision of the last change has further changes.
-    pub(super) is_cut: bool,
+    pub(super) end: ChangePosition,
 }
 
 impl Unwritten {
@@ -35,7 +34,7 @@ impl Unwritten {
         for change in self.changes.iter() {
             let (key, revision) = (&*change.key.bytes(), change.revision());
             if encoder.is_full(size, revision, key.len()) {
-                let run = encoder.finish(encoder.position_before(revision));
+                let run = encoder.finish(encoder.end_before(revision));
                 encoder = RunEncoder::new(run.end);
                 bytes += run.bytes.len();
                 runs.push(run);
@@ -50,8 +49,7 @@ impl Unwritten {
             encoder.put(key, revision, || meta, after.map(|item| item.to_ref()));
             encoder.put_previous(&change.before);
         }
-        let last = encoder.revision();
-        runs.push(encoder.finish(encoder.position_before(last + u64::from(!self.is_cut))));
+        runs.push(encoder.finish(self.end));
         runs
     }
 }

@@ -67,6 +67,10 @@ fn sender(clients: &mut Clients, entries: usize) -> Node {
 
 /// Applies one random entry to all `nodes`, which must agree on its outcomes.
 fn apply(clients: &mut Clients, nodes: &mut [&mut Node]) {
+    let unchanged = [0, 0, 0, 0, 1, 2, 7][clients.random.below_usize(7)];
+    for node in &mut *nodes {
+        node.state.take_revisions(unchanged);
+    }
     clients.observe(&nodes[0].state);
     let mut commands: Vec<(Origin, _)> = clients.entry(6);
     // Most compactions would end the fetch at once.

@@ -7,13 +7,14 @@
 //! - Each added change leads to the item that this node already has for its key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use engine::bytes_reader::Cursor;
 use engine::tree::Key;
 use engine::{Location, ValueBatch, value_footprint};
 
-use super::page::{InvalidHistory, Record};
-use super::{History, MetaSpan, RevisionMeta};
+use super::page::{InvalidHistory, PageRecord, Record};
+use super::{History, MetaSpan, RevisionMeta, position_before};
 use crate::changes::Change;
 use crate::item::{Item, VersionWord};
 use crate::keys::Keys;
@@ -55,13 +56,15 @@ struct Staged {
     offset: Option<usize>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct StagedRevision {
-    changes: usize,
-    meta: RevisionMeta,
-    /// The number of batches that must be durable before the revision is added.
-    batches: usize,
+#[derive(Debug)]
+enum StagedRevision {
+    /// `batches` is the number of batches that must be durable before the revision is added.
+    Changed { changes: usize, meta: RevisionMeta, batches: usize },
+    /// Consecutive revisions without changes.
+    Unchanged(Range<u64>),
 }
+
+const OUT_OF_ORDER: InvalidHistory = InvalidHistory("a change is out of order");
 
 /// A validated change, and the number of its key's next change if the history already has that.
 type Linked = (Change, Option<u64>);
@@ -87,8 +90,15 @@ impl Backfill {
         let (mut reader, mut full, mut batch) =
             (Cursor::new(page), Vec::new(), ValueBatch::default());
         while reader.remaining() > 0 {
-            let Record { key, revision, version_word, meta, before, value } =
-                Record::decode(&mut reader)?;
+            let record = match PageRecord::decode(&mut reader)? {
+                PageRecord::Change(record) => record,
+                PageRecord::NoChanges(_) if self.open_changes > 0 => return Err(OUT_OF_ORDER),
+                PageRecord::NoChanges(revisions) => {
+                    self.revisions.push_back(StagedRevision::Unchanged(revisions));
+                    continue;
+                }
+            };
+            let Record { key, revision, version_word, meta, before, value } = record;
             let offset = before.as_ref().filter(|item| item.lacks_value()).map(|item| {
                 let bytes = batch.len() + value_footprint(key.len(), value.len());
                 if bytes > self.batch_bytes_max && !batch.is_empty() {
@@ -103,7 +113,7 @@ impl Backfill {
             if let Some(meta) = meta {
                 let changes = std::mem::take(&mut self.open_changes);
                 let batches = number + usize::from(!batch.is_empty());
-                self.revisions.push_back(StagedRevision { changes, meta, batches });
+                self.revisions.push_back(StagedRevision::Changed { changes, meta, batches });
             }
         }
         full.extend((!batch.is_empty()).then_some(batch));
@@ -118,7 +128,10 @@ impl Backfill {
 
     /// Whether [`State::backfill`](crate::State::backfill) has a revision to add.
     pub fn is_ready(&self) -> bool {
-        self.revisions.front().is_some_and(|next| next.batches <= self.locations.len())
+        self.revisions.front().is_some_and(|next| match next {
+            StagedRevision::Changed { batches, .. } => *batches <= self.locations.len(),
+            StagedRevision::Unchanged(_) => true,
+        })
     }
 
     /// Whether a revision has arrived completely, and has not been added yet.
@@ -140,10 +153,29 @@ impl Backfill {
     ) -> Result<(), InvalidHistory> {
         let mut added = 0;
         while added < changes_max && self.is_ready() && !history.is_complete() {
-            let next = self.revisions.pop_front().expect("a revision is ready");
-            let changes = self.link(history, keys, next.changes)?;
-            self.prepend(history, changes, next.meta);
-            added += next.changes;
+            let first = match self.revisions.pop_front().expect("a revision is ready") {
+                StagedRevision::Changed { changes, meta, .. } => {
+                    let linked = self.link(history, keys, changes)?;
+                    self.prepend(history, linked, meta);
+                    added += changes;
+                    history.held_from - 1
+                }
+                StagedRevision::Unchanged(revisions) if revisions.end == history.held_from => {
+                    self.check_complete_from(revisions.start)?;
+                    revisions.start
+                }
+                StagedRevision::Unchanged(_) => return Err(OUT_OF_ORDER),
+            };
+            history.hold_from(first);
+            history.first_position = position_before(history.held_from);
+        }
+        Ok(())
+    }
+
+    /// Fails if a change of `revision` or a later one is still expected.
+    fn check_complete_from(&self, revision: u64) -> Result<(), InvalidHistory> {
+        if self.expected.last().is_some_and(|(expected, _)| *expected >= revision) {
+            return Err(InvalidHistory("a revision lacks a change"));
         }
         Ok(())
     }
@@ -164,7 +196,7 @@ impl Backfill {
             let mut staged = self.staged.pop_front().expect("the revision is complete");
             let sub_revision = position as u64 & 0xFFFF;
             if (staged.revision, staged.version_word.sub_revision()) != (revision, sub_revision) {
-                return Err(InvalidHistory("a change is out of order"));
+                return Err(OUT_OF_ORDER);
             }
             let key = staged.key.as_slice();
             let (same, current) = (within.get(&staged.key).copied(), keys.item(key));
@@ -199,9 +231,7 @@ impl Backfill {
             within.insert(staged.key, linked.len());
             linked.push((change, next));
         }
-        if self.expected.last().is_some_and(|(expected, _)| *expected >= revision) {
-            return Err(InvalidHistory("a revision lacks a change"));
-        }
+        self.check_complete_from(revision)?;
         Ok(linked)
     }
 
@@ -242,7 +272,6 @@ impl Backfill {
             _ => history.meta_spans.push_front(MetaSpan { revision, meta }),
         }
         history.first_kept = history.changes.first();
-        history.hold_from(revision);
     }
 }
 

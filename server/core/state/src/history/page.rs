@@ -4,11 +4,13 @@
 //! record carries only the item that the change replaced. `docs/internals/raft.md` has the layout.
 #![deny(clippy::indexing_slicing)]
 
+use std::ops::Range;
+
 use engine::bytes_reader::{Cursor, length_u32};
 use engine::{ValueRequest, crc};
 use protocol::ChangePosition;
 
-use super::{History, MetaSpan, RevisionMeta, meta_in};
+use super::{History, MetaSpan, RevisionMeta, meta_in, position_before};
 use crate::changes::{Change, SharedChanges};
 use crate::command::KEY_BYTES_MAX;
 use crate::item::{INLINE_BYTES_MAX, Item, VERSION_MAX, VersionWord};
@@ -18,6 +20,8 @@ use crate::value::{Digest, Stored, ValueRef};
 const BEGINS_REVISION: u32 = 1;
 /// Record flag: the key existed before the change, and its item follows.
 const HAS_BEFORE: u32 = 2;
+/// The only flag of a record that names revisions without changes.
+const NO_CHANGES: u32 = 4;
 
 /// The size of a record with both flags, without its key and value.
 const RECORD_BYTES: usize = 80;
@@ -44,6 +48,15 @@ pub struct HistoryPage {
     changes: SharedChanges,
     meta_spans: Vec<MetaSpan>,
     start: ChangePosition,
+    end: ChangePosition,
+}
+
+/// One decoded record.
+#[derive(Debug)]
+pub(super) enum PageRecord<'a> {
+    Change(Record<'a>),
+    /// These revisions have no changes.
+    NoChanges(Range<u64>),
 }
 
 /// One decoded change.
@@ -62,8 +75,12 @@ pub(super) struct Record<'a> {
 
 impl History {
     /// Selects about `bytes_max` bytes of the changes that end at the position `end`.
-    pub(crate) fn page(&self, end: ChangePosition, bytes_max: usize) -> NextPage {
-        let end = self.changes.first_after(end);
+    pub(crate) fn page(&self, position: ChangePosition, bytes_max: usize) -> NextPage {
+        let (end, start) = (self.changes.first_after(position), position_before(self.held_from));
+        if end == self.first_kept && start < position && position.changes == 0 {
+            let (changes, meta_spans) = Default::default();
+            return NextPage::Page(HistoryPage { changes, meta_spans, start, end: position });
+        }
         let (mut first, mut bytes, mut newest) = (end, 0, 0);
         while first > self.first_kept && bytes < bytes_max {
             let change = self.changes.get(first - 1).expect("the change is retained");
@@ -85,12 +102,13 @@ impl History {
             changes: self.changes.share(first, count),
             meta_spans: self.meta_spans_of(oldest, newest),
             start: ChangePosition { revision: oldest - 1, changes },
+            end: position,
         })
     }
 }
 
 impl HistoryPage {
-    /// The position just before the page's oldest change, where the next page ends.
+    /// The position at which the page starts, and the next page ends.
     pub fn start(&self) -> ChangePosition {
         self.start
     }
@@ -99,9 +117,13 @@ impl HistoryPage {
     /// leave room for it.
     pub fn encode(&self, out: &mut Vec<u8>, mut put_value: impl FnMut(ValueRequest, &mut Vec<u8>)) {
         let mut changes: Vec<&Change> = self.changes.iter().collect();
+        // The revisions from this one on are described completely, or up to their first change.
+        let mut described = self.end.revision + 1;
         while let Some(change) = changes.pop() {
             let Change { key, before, after } = change;
             let (key, revision) = (&*key.bytes(), change.revision());
+            put_no_changes(revision + 1..described, out);
+            described = revision;
             let is_first =
                 changes.last().map_or(self.start.changes == 0, |it| it.revision() < revision);
             let flags =
@@ -125,6 +147,17 @@ impl HistoryPage {
                 put_value(request, out);
             }
         }
+        put_no_changes(self.start.revision + 1..described, out);
+    }
+}
+
+/// Appends the record that says that `revisions` have no changes, unless there are none. The record
+/// has a checksum, because the receiver has nothing else to verify it against.
+fn put_no_changes(revisions: Range<u64>, out: &mut Vec<u8>) {
+    if !revisions.is_empty() {
+        let words = [revisions.start, revisions.end].map(u64::to_le_bytes);
+        out.extend([NO_CHANGES, crc(words.as_flattened())].map(u32::to_le_bytes).as_flattened());
+        out.extend(words.as_flattened());
     }
 }
 
@@ -132,10 +165,27 @@ fn put_words(words: &[u64], out: &mut Vec<u8>) {
     out.extend(words.iter().flat_map(|word| word.to_le_bytes()));
 }
 
+const MALFORMED: InvalidHistory = InvalidHistory("a record is malformed");
+
+impl<'a> PageRecord<'a> {
+    /// Decodes and verifies the next record of a page.
+    pub(super) fn decode(reader: &mut Cursor<'a>) -> Result<PageRecord<'a>, InvalidHistory> {
+        match reader.u32().ok_or(MALFORMED)? {
+            NO_CHANGES => read_no_changes(reader).map(PageRecord::NoChanges).ok_or(MALFORMED),
+            flags => Record::decode(flags, reader).map(PageRecord::Change),
+        }
+    }
+}
+
+fn read_no_changes(reader: &mut Cursor<'_>) -> Option<Range<u64>> {
+    let (checksum, words) = (reader.u32()?, reader.take(2 * size_of::<u64>())?);
+    let reader = &mut Cursor::new(words);
+    Some(reader.u64()?..reader.u64()?).filter(|it| !it.is_empty() && crc(words) == checksum)
+}
+
 impl<'a> Record<'a> {
-    /// Decodes the next record of a page, and verifies its value.
-    pub(super) fn decode(reader: &mut Cursor<'a>) -> Result<Record<'a>, InvalidHistory> {
-        let record = Record::read(reader).ok_or(InvalidHistory("a record is malformed"))?;
+    fn decode(flags: u32, reader: &mut Cursor<'a>) -> Result<Record<'a>, InvalidHistory> {
+        let record = Record::read(flags, reader).ok_or(MALFORMED)?;
         let Some(before) = &record.before else { return Ok(record) };
         if before.value.checksum() != crc(record.value) {
             return Err(InvalidHistory("a value does not match its checksum"));
@@ -147,8 +197,10 @@ impl<'a> Record<'a> {
         Ok(record)
     }
 
-    fn read(reader: &mut Cursor<'a>) -> Option<Record<'a>> {
-        let flags = reader.u32().filter(|flags| flags & !(BEGINS_REVISION | HAS_BEFORE) == 0)?;
+    fn read(flags: u32, reader: &mut Cursor<'a>) -> Option<Record<'a>> {
+        if flags & !(BEGINS_REVISION | HAS_BEFORE) != 0 {
+            return None;
+        }
         let key_bytes = reader.u32()? as usize;
         let (revision, version_word) = (reader.u64()?, VersionWord(reader.u64()?));
         let key = reader.take(key_bytes).filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()))?;

@@ -6,14 +6,28 @@ use engine::tree::Hint;
 
 use super::State;
 use crate::deferred_drop::DeferredDrop;
-use crate::history::{History, Retention};
+use crate::history::History;
+use crate::history::retention::Retention;
 use crate::store::Store;
 
 impl State {
     /// Returns the revision to compact to so that the history meets the retention limits, or `None`
     /// if it already does.
     pub fn compactable(&self, keep: &Retention) -> Option<u64> {
-        self.store.history.as_ref()?.compactable(keep, self.store.revision + 1)
+        self.store.history.as_ref()?.compactable(keep)
+    }
+
+    /// Returns the floor of a window that has fewer than `changes` changes, and fewer than now. It
+    /// also passes the revision that straddles the limit, which may be a large delete.
+    pub fn floor_within(&self, changes: u64) -> u64 {
+        self.store.history.as_ref().map_or(0, |history| history.floor_within(changes))
+    }
+
+    /// Returns the floor of a history that keeps `revisions` revisions before the current one. It
+    /// keeps at least as many changes, so that revisions without changes do not displace them.
+    pub fn floor_by_revisions(&self, revisions: u64) -> u64 {
+        let by_changes = self.store.history.as_ref().map_or(0, |it| it.floor_by_changes(revisions));
+        self.store.revision.saturating_sub(revisions).min(by_changes)
     }
 
     /// Like [`State::compactable`], but also keeps the revisions that readers still need. The

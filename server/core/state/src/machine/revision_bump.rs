@@ -65,3 +65,15 @@ impl State {
         [&mut self.store.revision, &mut self.locks.grants, &mut self.sessions.opened]
     }
 }
+
+#[cfg(any(test, feature = "simulated"))]
+impl State {
+    /// Creates `count` revisions without changes.
+    pub fn take_revisions(&mut self, count: u64) {
+        for _ in 0..count {
+            let mut edit = self.store.edit(crate::RevisionMeta { ms: self.time_ms, user: 0 });
+            edit.take_revision();
+            edit.finish();
+        }
+    }
+}

@@ -51,6 +51,9 @@ impl State {
     /// Frees the compacted changes although some wait for a run, which leaves a gap in the feed.
     pub fn drop_backlog(&mut self) {
         self.store.trim(u64::MAX);
+        if let Some(history) = &mut self.store.history {
+            history.forget_compacted();
+        }
     }
 
     /// Takes over the runs of the older state that this snapshot replaces. They cannot rebuild this

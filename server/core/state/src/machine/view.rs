@@ -197,9 +197,8 @@ impl State {
             state_bytes: 0,
             history_bytes: 0,
             keys_located_bytes: self.store.keys.located_bytes(),
-            // Whether an empty, complete history still has a time differs between replicas.
             newest_meta: history
-                .filter(|history| history.len() > 0 || !history.is_complete())
+                .filter(|history| history.has_revisions(self.store.revision))
                 .map_or_else(RevisionMeta::default, History::newest_meta),
         }
     }

@@ -9,13 +9,14 @@ use std::{panic, thread};
 use bytes::Bytes;
 use engine::ValueRequest;
 use engine::tree::preload;
+use protocol::ChangePosition;
 use smallvec::SmallVec;
 
 use super::history::{HistoryBuilder, PREFETCH_GROUP};
 use crate::changes::Change;
 use crate::feed::run::{InvalidRun, Run, WholeRun};
-use crate::history::{History, RevisionMeta, meta_in};
-use crate::item::Item;
+use crate::history::starts::Starts;
+use crate::history::{History, RevisionMeta, meta_in, position_before};
 use crate::keys::Keys;
 use crate::machine::State;
 use crate::snapshot::records::HistoryBounds;
@@ -79,9 +80,9 @@ struct WindowBuilder<'a> {
     revision: u64,
     history: HistoryBuilder,
     last_meta: Option<RevisionMeta>,
-    last_revision: Option<u64>,
-    /// The number of the first change of each revision so far. Revisions have no gaps.
-    starts: Vec<u64>,
+    /// The end of the runs so far.
+    covered: ChangePosition,
+    starts: Starts,
 }
 
 impl<'a> WindowBuilder<'a> {
@@ -90,11 +91,16 @@ impl<'a> WindowBuilder<'a> {
             (partial.floor(), partial.kept_from(), partial.feed_from());
         let bounds = HistoryBounds { floor, kept_from, held_from: kept_from, feed_from };
         let history = HistoryBuilder::new(bounds, revision);
-        let (last_meta, last_revision, starts) = Default::default();
-        WindowBuilder { partial, keys, revision, history, last_meta, last_revision, starts }
+        let (covered, starts) = (position_before(kept_from), Starts::default());
+        WindowBuilder { partial, keys, revision, history, last_meta: None, covered, starts }
     }
 
-    fn add_run(&mut self, WholeRun { changes, meta_spans }: WholeRun) -> Result<(), InvalidRun> {
+    fn add_run(&mut self, run: WholeRun) -> Result<(), InvalidRun> {
+        let WholeRun { positions, changes, meta_spans } = run;
+        if positions.start > self.covered {
+            return Err(InvalidRun("it does not continue the run before it"));
+        }
+        self.covered = positions.end;
         let missing = self.partial.kept_from()..self.partial.held_from();
         let mut changes = changes.into_iter();
         while let Some(group) = changes.as_slice().chunks(PREFETCH_GROUP).next() {
@@ -113,37 +119,33 @@ impl<'a> WindowBuilder<'a> {
             let meta = self.partial.revision_meta(change.revision()).unwrap_or_default();
             self.add(meta, change.clone())?;
         }
-        if self.last_revision != Some(self.revision) {
-            return Err(InvalidRun("the history ends before the current revision"));
+        if self.covered < position_before(self.partial.held_from()) {
+            return Err(InvalidRun("the runs end before the changes of the checkpoint"));
         }
-        self.history.finish(self.keys, None).map_err(InvalidRun)
+        let mut history = self.history.finish(self.keys, None).map_err(InvalidRun)?;
+        history.seed_meta(self.partial.newest_meta(), self.revision);
+        Ok(history)
     }
 
     fn add(&mut self, meta: RevisionMeta, change: Change) -> Result<(), InvalidRun> {
         if self.last_meta.replace(meta) != Some(meta) {
             self.history.add_revision_meta(meta);
         }
-        if self.last_revision.replace(change.revision()) != Some(change.revision()) {
-            self.starts.push(self.history.changes().end());
-        }
-        let start = self.start_of(&change.before).copied();
+        let (changes, replaced) = (self.history.changes(), change.before.mod_revision);
+        self.starts.push(changes.end(), change.revision());
+        let start = (replaced >= self.partial.kept_from())
+            .then(|| self.starts.get(replaced).unwrap_or_else(|| changes.first_of(replaced)));
         self.history.add_whole(self.keys, change, start).map_err(InvalidRun)
-    }
-
-    /// Returns the number of the first change of the revision that wrote `item`.
-    fn start_of(&self, item: &Item) -> Option<&u64> {
-        let age = self.last_revision?.checked_sub(item.mod_revision)?;
-        self.starts.iter().nth_back(usize::try_from(age).ok()?)
     }
 
     /// Prefetches the predecessors of `group`. Each pass follows one reference for all changes, so
     /// that its cache misses overlap.
     fn prefetch(&self, group: &[Change]) {
         preload(group);
-        let replaced = || group.iter().map(|change| &change.before);
-        replaced().filter_map(|item| self.start_of(item)).for_each(preload);
-        let number = |item: &Item| Some(self.start_of(item)? + item.version_word.sub_revision());
-        let numbers: SmallVec<_, PREFETCH_GROUP> = replaced().filter_map(number).collect();
+        let number = |Change { before, .. }: &Change| {
+            Some(self.starts.get(before.mod_revision)? + before.version_word.sub_revision())
+        };
+        let numbers: SmallVec<_, PREFETCH_GROUP> = group.iter().filter_map(number).collect();
         self.history.changes().prefetch(&numbers);
     }
 }

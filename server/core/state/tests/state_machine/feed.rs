@@ -14,6 +14,7 @@ use crate::shorthands::{execute, node_at, transact};
 
 mod directory;
 mod runs;
+mod unchanged;
 
 const SIZE: RunSize = RunSize { changes: 2, record_bytes_max: 1 << 20 };
 
@@ -150,10 +151,10 @@ fn checkpoint_does_not_grow_with_the_changes_that_runs_hold() {
 }
 
 /// Applies random writes, compactions, relocations and restarts. Runs lag by a random amount, and
-/// end within revisions.
+/// end within revisions. Half of the seeds have revisions without changes.
 #[test]
 fn feed_and_window_match_the_applied_changes_across_restarts() {
-    for seed in 1..=40_u64 {
+    for seed in 1..=80_u64 {
         let mut state = seed;
         let mut below = move |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -161,6 +162,9 @@ fn feed_and_window_match_the_applied_changes_across_restarts() {
         };
         let (mut node, mut applied) = (node_at(FEED_LEVEL), Vec::new());
         for step in 0..150 {
+            if seed > 40 && below(3) == 0 {
+                node.state.take_revisions(1 + below(9));
+            }
             let (revision, key) = (node.state.revision(), format!("key-{}", below(12)));
             let value = format!("{step}").repeat([1, 70][usize::from(below(2) == 0)]);
             match below(12) {
@@ -194,6 +198,13 @@ fn feed_and_window_match_the_applied_changes_across_restarts() {
                     assert_eq!(window(&restarted), window(&node), "seed {seed}, step {step}");
                     node.state.trim(u64::MAX);
                     assert_eq!(restarted.state.view().slots(), node.state.view().slots());
+                    // Both nodes must give the next change the same time.
+                    let [ours, theirs] = [&node, &restarted].map(|node| {
+                        let mut node = node.clone();
+                        execute(&mut node, put("next", ""));
+                        snapshot(&Node { state: without_runs(&node), ..node })
+                    });
+                    assert!(ours == theirs, "seed {seed}, step {step}");
                     node = restarted;
                     let first = node.state.feed().first_revision().max(2);
                     let expected = applied.iter().filter(|it: &&Seen| it.revision >= first);
@@ -210,6 +221,12 @@ fn feed_and_window_match_the_applied_changes_across_restarts() {
             node.state.trim_runs(2);
         }
     }
+}
+
+fn without_runs(node: &Node) -> state::State {
+    let mut state = node.state.clone();
+    state.discard_runs();
+    state
 }
 
 /// Moves a key's value, as the garbage collector does.

@@ -106,7 +106,7 @@ fn run_with_an_unknown_format_or_wrong_positions_is_rejected() {
     // The offsets of the version, of the last revision, and of the first change's flags.
     let (version, end, flags) = (0, 3, 6);
     let cases: [(&[(usize, u8)], &str); 4] = [
-        (&[(version, 1)], "unknown version"),
+        (&[(version, 2)], "unknown version"),
         (&[(flags, 1 << 6)], "unknown flags"),
         (&[(end, 1)], "do not match its positions"),
         // The first change skips a revision.
