@@ -242,6 +242,21 @@ impl<D: Disk> Engine<D> {
         })
     }
 
+    /// Returns how many bytes of log file `slot` its segment takes. A closed segment takes the
+    /// whole file, and an open value segment counts as empty.
+    pub fn filled_bytes(&self, slot: u32) -> u64 {
+        let slot_bytes = self.meta().slot_bytes;
+        if self.log.open_segment().is_some_and(|segment| segment.slot == slot) {
+            return slot_bytes - self.log.open_bytes_left();
+        }
+        if self.slots.is_open(slot) { 0 } else { slot_bytes }
+    }
+
+    /// Returns how many bytes of log files the Raft log has filled since the engine was opened.
+    pub fn log_bytes_consumed(&self) -> u64 {
+        self.log.consumed_bytes()
+    }
+
     /// Returns about how many bytes of log files hold the entries after `index`.
     pub fn log_bytes_after(&self, index: u64) -> u64 {
         self.log.bytes_after_entry(index)

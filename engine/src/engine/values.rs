@@ -216,7 +216,7 @@ impl<D: Disk> Engine<D> {
         if let Some(slot) = ready_slot.filter(|_| self.would_block_log(owner)) {
             return self.roll_early(now_us, slot);
         }
-        // History holds no current values, and its newest changes are in the caller's memory.
+        // History holds few current values, and its newest changes are in the caller's memory.
         let is_history = owner == ValuesOwner::History;
         let cache: &mut dyn FrameCache = if is_history { &mut NoCache } else { &mut self.warming };
         let Some(built) = self.values.next_frame(owner, ready_slot, self.capture_seq, cache) else {

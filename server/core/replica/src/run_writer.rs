@@ -4,6 +4,10 @@
 //! a quiet node writes no runs, or at once if changes have left the window. Those are the
 //! *backlog*: they stay in memory, and delay the next checkpoint, until their run is durable.
 //!
+//! Beside a fast log, a few values would keep many slots. A batch therefore also starts whenever
+//! the Raft log has grown by a few slots, and first has its values [copied](copier) out of sparse
+//! ones.
+//!
 //! | Condition | Response |
 //! | --- | --- |
 //! | A checkpoint began since the batch did | Its runs are dropped, since it may lack their slots |
@@ -13,19 +17,27 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Engine, Location, SpaceLevel};
+use engine::{Engine, Location, ReadError, SpaceLevel};
 use raft::{Micros, RoleKind};
 use state::{EncodedRun, FEED_LEVEL, RunSize, Runs, State};
 
+use self::copier::Copier;
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::space::has_space_for_history;
 use crate::timing::{HISTORY_PROGRESS, WRITE_LAG};
 use crate::tuning::Tuning;
+use crate::values::Values;
 use crate::worker::Task;
+
+mod copier;
 
 /// A batch has at least this many runs, unless it is urgent, and at most four times as many.
 const BATCH_RUNS: u64 = 16;
+/// A batch of any size starts once the Raft log has grown by this many slots.
+const BATCH_SLOTS: u64 = 2;
 /// Backpressure begins when the unwritten changes would fill this many runs.
 const LAG_RUNS_MAX: u64 = 8 * BATCH_RUNS;
 /// It also begins when they take this much memory, which long keys reach first.
@@ -36,6 +48,11 @@ const TICK_RUNS_MAX: usize = 1_024;
 /// Writes this node's own runs, and those that it has fetched from peers.
 #[derive(Debug, Default)]
 pub(crate) struct RunWriter {
+    copier: Copier,
+    /// The size of the next batch, if the copier has moved its values or is moving them.
+    copied_changes: Option<u64>,
+    /// [`Engine::log_bytes_consumed`] when a batch last reached the newest change.
+    log_bytes: u64,
     /// The batch that the worker is encoding, and [`Engine::captures`] when it began.
     encoding: Option<(Task<Vec<EncodedRun>>, u64)>,
     /// The runs that wait for the disk, in the engine's order.
@@ -108,7 +125,8 @@ impl RunWriter {
         }
         // The entries that free space must not wait for runs.
         self.number_max = None;
-        let is_waiting = !self.pending.is_empty() || self.encoding.is_some();
+        let is_waiting =
+            !self.pending.is_empty() || self.encoding.is_some() || self.copier.is_busy();
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(cx.now));
         if self.waiting_since.is_some_and(|since| cx.is_overdue(since, WRITE_LAG)) {
             tracing::warn!("the disk is full: this node stores no new history until it has space");
@@ -118,7 +136,11 @@ impl RunWriter {
     }
 
     /// Passes an encoded batch to the engine, and starts the next one if that is due.
-    pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    pub(crate) fn advance(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        values: &mut Values,
+    ) {
         if let Some((task, captures)) = &self.encoding {
             let (Some(runs), captures) = (task.take(), *captures) else { return };
             self.encoding = None;
@@ -126,24 +148,46 @@ impl RunWriter {
                 self.append(cx.engine, run, captures, false);
             }
         }
-        if !self.is_due || self.pending.iter().any(|run| !run.is_fetched) {
+        if !self.is_due || self.copier.is_busy() || self.pending.iter().any(|run| !run.is_fetched) {
             return;
         }
         let state = cx.state.read();
         self.is_due = state.feed().has_backlog();
         self.backlog_since = self.backlog_since.filter(|_| self.is_due);
-        let number_max = self.number_max.take();
-        let size = run_size(cx.engine, cx.tuning);
-        let changes_min = BATCH_RUNS * size.changes as u64;
-        if state.level() >= FEED_LEVEL
-            && !state.is_quarantined()
-            && !self.is_blocked
-            && let Some(unwritten) = state.feed().unwritten(changes_min, 4 * changes_min)
-        {
-            let fitting = LAG_BYTES_MAX / state.feed().change_bytes().max(1);
-            let by_lag = unwritten.first_number() + fitting.min(LAG_RUNS_MAX * size.changes as u64);
-            let number_max = number_max.max(Some(by_lag.max(state.feed().next_number())));
-            self.number_max = number_max.filter(|_| cx.engine.space_level() == SpaceLevel::Plenty);
+        let (number_max, copied_changes) = (self.number_max.take(), self.copied_changes.take());
+        if state.level() < FEED_LEVEL || state.is_quarantined() || self.is_blocked {
+            return;
+        }
+        let (feed, size) = (state.feed(), run_size(cx.engine, cx.tuning));
+        let (log_bytes, batch_changes) =
+            (cx.engine.log_bytes_consumed(), BATCH_RUNS * size.changes as u64);
+        // On a full disk, a small batch would take more space than it frees.
+        let has_space = has_space_for_history(cx.engine);
+        let is_log_ahead =
+            has_space && log_bytes - self.log_bytes >= BATCH_SLOTS * cx.engine.meta().slot_bytes;
+        let changes_min = if is_log_ahead || copied_changes.is_some() { 1 } else { batch_changes };
+        let changes_max = copied_changes.unwrap_or(4 * batch_changes);
+        let Some(unwritten) = feed.unwritten(changes_min, changes_max) else {
+            if is_log_ahead {
+                self.log_bytes = log_bytes;
+            }
+            return;
+        };
+        let fitting = LAG_BYTES_MAX / feed.change_bytes().max(1);
+        let by_lag = unwritten.first_number() + fitting.min(LAG_RUNS_MAX * size.changes as u64);
+        let number_max = number_max.max(Some(by_lag.max(feed.next_number())));
+        self.number_max = number_max.filter(|_| cx.engine.space_level() == SpaceLevel::Plenty);
+        let sparse = (has_space && copied_changes.is_none())
+            .then(|| feed.sparse_values(&unwritten, |slot| cx.engine.filled_bytes(slot)))
+            .flatten();
+        let changes = sparse.as_ref().map_or(unwritten.changes(), |sparse| sparse.changes);
+        if unwritten.first_number() + changes == feed.next_number() {
+            self.log_bytes = log_bytes;
+        }
+        if let Some(sparse) = sparse {
+            self.copied_changes = Some(changes);
+            self.copier.start(cx.engine, values, sparse.values);
+        } else {
             let task = cx.worker.spawn(move || unwritten.encode(size));
             self.encoding = Some((task, cx.engine.captures()));
         }
@@ -174,13 +218,28 @@ impl RunWriter {
         self.pending.iter().any(|run| run.is_fetched)
     }
 
-    /// Records that a batch of values is durable. Returns whether it holds a run.
+    /// Handles a completed read of the values in sparse slots.
+    pub(crate) fn handle_read(
+        &mut self,
+        engine: &mut Engine<impl Disk>,
+        read: u64,
+        results: Vec<Result<Bytes, ReadError>>,
+    ) {
+        self.copier.handle_read(engine, read, results);
+        self.is_due = true;
+    }
+
+    /// Records that a batch of values is durable. Returns whether it holds a run or copies.
     pub(crate) fn handle_placed(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         id: u64,
         location: Location,
     ) -> bool {
+        if self.copier.handle_placed(cx.engine, cx.state, id, location) {
+            self.is_due = true;
+            return true;
+        }
         let Some(placed) = self.pending.pop_front_if(|run| run.id == id) else {
             return false;
         };
@@ -200,9 +259,10 @@ impl RunWriter {
 
     /// Drops the runs that are not durable yet, for example because the state is replaced.
     pub(crate) fn abandon(&mut self, engine: &mut Engine<impl Disk>) {
-        (self.encoding, self.number_max) = (None, None);
-        if let Some(last) = std::mem::take(&mut self.pending).back() {
-            engine.commit_history_values(last.id);
+        (self.encoding, self.number_max, self.copied_changes) = (None, None, None);
+        let last_run = std::mem::take(&mut self.pending).back().map(|run| run.id);
+        if let Some(last) = last_run.max(self.copier.abandon()) {
+            engine.commit_history_values(last);
         }
     }
 

@@ -64,6 +64,8 @@ pub(crate) enum Purpose {
     Snapshot(SendId),
     /// An outgoing page of history includes the values. The field is the number of the read.
     History(u64),
+    /// The values are copied out of sparse slots. The field is the number of the read.
+    SparseValues(u64),
     /// The values are a run of the feed, or belong to it. The second field reads that run.
     Feed(FeedReader, ValueRequest),
     /// The values are small batches of a log that the leader merges. The field is the number of the
@@ -96,6 +98,7 @@ impl Purpose {
             Purpose::Compare(_)
             | Purpose::Snapshot(_)
             | Purpose::History(_)
+            | Purpose::SparseValues(_)
             | Purpose::Feed(..)
             | Purpose::Merge(_)
             | Purpose::Repair
@@ -105,7 +108,7 @@ impl Purpose {
 
     /// Whether unreadable values are fetched from peers. A run of the feed is replaced as a whole.
     fn may_fetch_from_peer(&self) -> bool {
-        !matches!(self, Purpose::Peer(..) | Purpose::Feed(..))
+        !matches!(self, Purpose::Peer(..) | Purpose::Feed(..) | Purpose::SparseValues(_))
     }
 
     /// Whether the value is needed to apply a log entry. The node cannot make progress without such

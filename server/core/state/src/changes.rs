@@ -151,6 +151,10 @@ pub(crate) struct SharedChanges {
 }
 
 impl SharedChanges {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Change> {
         changes_of(self.chunks.iter(), self.offset).take(self.len)
     }

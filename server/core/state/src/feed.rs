@@ -36,6 +36,7 @@ use unwritten::Unwritten;
 mod ahead;
 pub(crate) mod directory;
 pub(crate) mod run;
+pub(crate) mod sparse;
 pub(crate) mod unwritten;
 
 /// A borrowed view of the feed.

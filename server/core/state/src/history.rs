@@ -37,6 +37,7 @@ use crate::record_size;
 
 pub(crate) mod backfill;
 pub(crate) mod page;
+mod relocation;
 pub(crate) mod retention;
 pub(crate) mod starts;
 
@@ -480,17 +481,6 @@ impl History {
         while self.meta_spans.get(1).is_some_and(|second| second.revision <= oldest) {
             self.meta_spans.pop_front();
         }
-    }
-
-    /// Updates the history after a key's current value has moved in the log. The change that wrote
-    /// the value gets the new location.
-    pub(crate) fn relocated(&mut self, key: &[u8], item: &Item) {
-        if item.mod_revision < self.held_from {
-            return;
-        }
-        let number = self.changes.find(key, item, self.changes.end());
-        let change = self.change_mut(number).expect("`find` returned an existing change");
-        change.after.value = item.value.clone();
     }
 
     /// Returns a key's item as of the readable position `at`, and the number of versions and

@@ -88,6 +88,7 @@ pub use entry::{
 };
 pub use feed::directory::Runs;
 pub use feed::run::{EncodedRun, InvalidRun, Run, RunSize};
+pub use feed::sparse::{CopiedValue, SparseValues};
 pub use feed::unwritten::Unwritten;
 pub use feed::{Feed, revision_after};
 pub use history::backfill::Backfill;

@@ -223,6 +223,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.snapshots.handle_values_read(&mut context!(self), send, results);
             }
             Purpose::History(read) => self.snapshots.handle_history_read(read, results),
+            Purpose::SparseValues(read) => {
+                self.run_writer.handle_read(&mut self.engine, read, results)
+            }
             Purpose::Feed(reader, run) => self.deliver_feed(reader, run, results),
             Purpose::Merge(read) => self.logs.handle_read(read, results),
             Purpose::Repair => {

@@ -186,7 +186,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.quarantine(Finding::Rotten);
         }
         self.memory.limit_copies(&self.state, &mut self.checkpointer);
-        self.run_writer.advance(&mut context!(self));
+        self.run_writer.advance(&mut context!(self), &mut self.values);
         if !self.applier.is_replaying() {
             collect_garbage(&mut context!(self));
             prefault_cache(&mut context!(self));

@@ -17,6 +17,7 @@ mod receiver;
 mod retention;
 mod sender;
 mod shortage;
+mod sparse;
 mod writer;
 
 /// The changes of one round of [`overwrite`], and the size of each value.

@@ -25,6 +25,11 @@ impl Unwritten {
         self.first_number
     }
 
+    /// Returns the number of changes.
+    pub fn changes(&self) -> u64 {
+        self.changes.len() as u64
+    }
+
     /// Encodes the changes, or a prefix of them, as consecutive runs.
     pub fn encode(&self, size: RunSize) -> Vec<EncodedRun> {
         let (mut runs, mut bytes) = (Vec::new(), 0);

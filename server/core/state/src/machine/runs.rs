@@ -6,6 +6,7 @@ use protocol::ChangePosition;
 use super::State;
 use crate::feed::Feed;
 use crate::feed::directory::Runs;
+use crate::feed::sparse::CopiedValue;
 use crate::history::History;
 use crate::store::Store;
 
@@ -18,6 +19,16 @@ impl State {
     /// Returns the directory of runs, which is local to this node.
     pub fn runs_mut(&mut self) -> &mut Runs {
         &mut self.runs
+    }
+
+    /// Makes the unwritten changes and the keys point to the copies of
+    /// [sparse values](Feed::sparse_values), unless a large delete has begun since they were read.
+    pub fn use_copies(&mut self, copies: &[CopiedValue]) {
+        // The clone of a paused delete will replace the store.
+        let first = self.feed().first_movable().filter(|_| self.incremental_delete.is_none());
+        if let Some((history, first)) = self.store.history.as_mut().zip(first) {
+            history.use_copies(&mut self.store.keys, first, copies);
+        }
     }
 
     /// Forgets up to `runs_max` runs, or their values, that have left the history.

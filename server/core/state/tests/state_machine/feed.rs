@@ -5,8 +5,8 @@ use protocol::{ChangePosition, Lifetime, Operation};
 use state::fuzzing::harness::*;
 use state::fuzzing::trial::reopen;
 use state::{
-    ChangeRef, Command, EncodedRun, FEED_LEVEL, HistoryPart, ItemRef, Origin, RevisionError, Run,
-    RunSize, Runs, ValueRef, WindowThread,
+    ChangeRef, Command, CopiedValue, EncodedRun, FEED_LEVEL, HistoryPart, ItemRef, Origin,
+    RevisionError, Run, RunSize, Runs, ValueRef, WindowThread,
 };
 
 use crate::golden::{check, history_commands, lease_commands};
@@ -178,6 +178,19 @@ fn feed_and_window_match_the_applied_changes_across_restarts() {
                 6 => {
                     _ = execute(&mut node, Command::DeleteRange { start: bytes(&key), end: None });
                 }
+                7 if seed % 2 == 0 => {
+                    // The state changes between the read of the values and their move.
+                    let copies = copy_sparse_values(&mut node, 1 + below(40));
+                    match below(3) {
+                        0 => relocate(&mut node, &key),
+                        1 => _ = execute(&mut node, put(&key, &value)),
+                        _ => {}
+                    }
+                    let before = window(&node);
+                    node.state.use_copies(&copies);
+                    assert_eq!(window(&node), before, "seed {seed}, step {step}");
+                    write_runs(&mut node, SIZE, 1 + below(40));
+                }
                 7 => _ = write_runs(&mut node, SIZE, 1 + below(40)),
                 8 => {
                     compact(
@@ -227,6 +240,36 @@ fn without_runs(node: &Node) -> state::State {
     let mut state = node.state.clone();
     state.discard_runs();
     state
+}
+
+/// Copies the values of up to `changes_max` unwritten changes, as if all slots were sparse.
+fn copy_sparse_values(node: &mut Node, changes_max: u64) -> Vec<CopiedValue> {
+    let feed = node.state.feed();
+    let sparse = feed.unwritten(1, changes_max).and_then(|it| feed.sparse_values(&it, |_| 1 << 30));
+    let copy = |from: engine::ValueRequest| {
+        let to = node.log.put(&[&from.key[..], &node.log.read(&from)].concat().into());
+        CopiedValue { from, to }
+    };
+    sparse.into_iter().flat_map(|sparse| sparse.values).map(copy).collect()
+}
+
+#[test]
+fn values_are_copied_only_from_sparse_slots_and_only_ahead_of_all_runs() {
+    let mut node = runs::overwritten(6);
+    let sparse = |node: &Node, filled_bytes| {
+        let feed = node.state.feed();
+        let sparse = feed.sparse_values(&feed.unwritten(1, 100).unwrap(), |_| filled_bytes);
+        sparse.map(|sparse| sparse.values.len())
+    };
+    assert_eq!([800, 1_000].map(|bytes| sparse(&node, bytes)), [None, Some(6)]);
+    let mut with_later_run = node.clone();
+    store(&mut with_later_run, runs::fetched(3, 5));
+    assert_eq!(sparse(&with_later_run, 1_000), None);
+
+    let copies = copy_sparse_values(&mut node, 100);
+    node.state.use_copies(&copies);
+    let slots = copies.iter().map(|copy| copy.to.slot());
+    assert_eq!(node.state.view().slots(), slots.collect::<Vec<_>>());
 }
 
 /// Moves a key's value, as the garbage collector does.
