@@ -22,7 +22,7 @@ use state::{ApplyBudget, Command, Retention, State};
 
 use self::feed_limits::FeedLimits;
 pub(crate) use self::feed_limits::feed_figures;
-use self::losses::Losses;
+use self::losses::{Cause, Losses};
 pub(crate) use self::purge_limiter::MemoryShortage;
 use self::purge_limiter::PurgeLimiter;
 pub use self::retention::HistoryLimits;
@@ -247,16 +247,19 @@ impl Compactor {
         let by_memory = fitting.map(|changes| state.floor_within(changes));
         // Leases also end in revisions without changes, which no other limit compacts.
         let by_leases = state.compactable_leases(changes.max(ENDED_LEASES_MIN));
-        let target = state.compactable(&keep).max(by_memory).max(by_space).max(by_leases);
-        let target = target.unwrap_or(0);
+        let target = state.compactable(&keep).max(by_memory).max(by_leases);
+        let target = target.unwrap_or(0).max(released_below);
         let revision = if needs_room {
-            state.compactable_to(target.max(released_below))
+            state.compactable_to(target.max(by_space.unwrap_or(0)))
         } else {
-            state.compactable_to_with_pins(target.max(released_below), scan, &keep)
+            state.compactable_to_with_pins(target, scan, &keep)
         };
         // A backlog delays checkpoints, so it must end before the window moves again. This holds
         // even if memory is short, because the changes stay in memory until they are written.
         let revision = revision.filter(|_| !state.feed().has_backlog());
+        if revision.is_some() && by_space > Some(target.max(self.released_below)) {
+            self.losses.record(Cause::WindowSpace, cx.now);
+        }
         let feed = FeedLimits {
             since_ms: limits.feed_since_ms.unwrap_or(0),
             released_below,

@@ -15,6 +15,7 @@ pub(super) enum Cause {
     SizeLimit,
     EndedLeases,
     DiskSpace,
+    WindowSpace,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +45,11 @@ impl Losses {
             Cause::DiskSpace => {
                 "the disk is short of space, so this node drops its oldest history; it fetches \
                  that history again once it has space, if a peer still has it"
+            }
+            Cause::WindowSpace => {
+                "old values fill the disk, so the leader compacts the window; reads at past \
+                 revisions and watches with previous values lose those revisions; add disk space \
+                 or lower --history-bytes-max"
             }
         };
         tracing::warn!("the history ends earlier than configured: {reason}");

@@ -162,3 +162,22 @@ fn follower_with_a_small_disk_rarely_fetches_what_it_must_drop_again() {
     assert_eq!(cluster.read(leader, |state| state.feed().first_revision()), 1);
     assert_eq!(cluster.read(follower, State::revision), cluster.read(leader, State::revision));
 }
+
+/// Regression: a lack of space cut the window without a warning, and `history_cuts` stayed 0.
+#[test]
+fn cut_of_the_window_for_lack_of_space_is_reported() {
+    let (logged, _guard) = Logged::warnings();
+    let mut cluster = Cluster::stopped([1]);
+    cluster.settings.history = HistoryLimits::UNLIMITED;
+    // Without a run to drop, only the window can free space.
+    cluster.settings.tuning.run_changes = 1 << 20;
+    cluster.start_all();
+    cluster.leader();
+    cluster.disk(1).set_capacity(Some(24 << 20));
+    while cluster.read(1, State::oldest_revision) == 1 {
+        put(&mut cluster, 1, 0);
+        cluster.advance(6);
+    }
+    assert_eq!(logged.count("the leader compacts the window"), 1);
+    assert!(figure(&mut cluster, 1, "history_cuts") > 0);
+}
