@@ -123,6 +123,9 @@ impl Client {
     /// Compacts the history, discarding all revisions below `revision`. Returns the oldest revision
     /// that can still be read. This call is idempotent.
     ///
+    /// The changes of `revision` stay, with the values that they have replaced. To discard those of
+    /// the current revision too, pass the next one.
+    ///
     /// Fails with [`ErrorCode::ConditionFailed`] if a [named reader](Client::readers), such as a
     /// backup agent, still needs one of those revisions; see [`Client::force_compact`].
     pub async fn compact(&self, revision: u64) -> Result<u64> {

@@ -55,7 +55,8 @@ fn compaction_that_discards_changes_of_a_reader_must_be_forced() {
     node.run(&["compact", "4"]).expect(0, &[]);
     node.run(&["compact", "5"]).expect(4, &["`search`"]);
     node.run(&["tail", "--forget", "search"]).expect(0, &[]);
-    node.run(&["compact", "5"]).expect(0, &[]);
+    node.run(&["compact", "5"]).expect(0, &["`holdfast compact 6` discards them too"]);
+    assert_eq!(node.text(&["compact", "6"]), "revision 5\n");
 }
 
 /// Regression: after a compaction between two pages, `range` went on at the latest revision and

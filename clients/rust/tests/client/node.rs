@@ -77,7 +77,7 @@ async fn past_revisions_are_readable_until_compacted() {
     let code = |error: Error| (error.code(), error.certainty());
     let gone = client.get_at(first, "a").await.expect_err("the revision is compacted");
     assert_eq!(code(gone), (ErrorCode::Compacted, Certainty::NotDone));
-    let early = client.compact(newest + 1).await.expect_err("the revision is in the future");
+    let early = client.compact(newest + 2).await.expect_err("the revision is in the future");
     assert_eq!(code(early), (ErrorCode::FutureRevision, Certainty::NotDone));
     assert_eq!(client.figures(&node.addr()).await.unwrap()["revision"], newest);
 }

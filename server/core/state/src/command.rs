@@ -189,8 +189,8 @@ pub enum Command<B = Bytes> {
     Compact {
         /// The oldest revision that stays readable.
         revision: u64,
-        /// Whether the leader sent this command to enforce the retention limits. Only the leader
-        /// may compact up to the current revision plus one, which keeps just the current versions.
+        /// Whether the leader sent this command to enforce the retention limits. Below level 13,
+        /// only the leader may name the next revision, which keeps just the current versions.
         by_leader: bool,
     },
     /// Discards the changes before a revision from one part of the history. Only the leader issues

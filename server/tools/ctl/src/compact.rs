@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::connect::{ConnectArgs, block_on, revision_arg};
 use crate::outcome::{Exit, Failure};
-use crate::output::{Format, Output, OutputArgs};
+use crate::output::{Format, Output, OutputArgs, notice};
 
 /// The prefix of the reader names of backup agents.
 pub const BACKUP_READERS: &str = "holdfast/backup/";
@@ -15,6 +15,9 @@ const LONG_ABOUT: &str = "\
 Discards the MVCC history before a revision to free its space, and prints the oldest revision \
 that is still readable. If watches can start at an older one, it prints that too. The current \
 value of every key is kept. Compaction is idempotent, so it is safe to retry.
+
+The changes of REVISION stay, with the values that they have overwritten or deleted. To discard \
+the changes of the current revision too, name the next revision.
 
 The command fails with exit code 4, and discards nothing, if a backup agent or another named \
 reader still needs one of those revisions. With --force, such a reader fails with `compacted`, and \
@@ -56,6 +59,14 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
             let compacted = client.compact(args.revision).await.map_err(Failure::from);
             compacted.map_err(|it| it.hint_if(ErrorCode::ConditionFailed, READER_HINT))?
         };
+        if is_current(&client, args.revision).await {
+            notice(&format!(
+                "note: the values that revision {} has overwritten or deleted still take space; \
+                 `holdfast compact {}` discards them too",
+                args.revision,
+                args.revision + 1
+            ));
+        }
         // The node that reports the statistic may not have applied the compaction yet.
         let feed_revision = oldest_watch_revision(&client).await.unwrap_or(revision);
         Ok((revision, feed_revision.max(args.revision).min(revision)))
@@ -71,6 +82,10 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         }
     };
     Ok(Exit::Done)
+}
+
+async fn is_current(client: &Client, revision: u64) -> bool {
+    matches!(client.call(Request::Status).await, Ok(Response::Status(it)) if it.revision == revision)
 }
 
 /// Returns the oldest revision at which a watch can start, if the cluster reports it.

@@ -19,7 +19,7 @@ use crate::import::ImportMarker;
 use crate::item::NewValue;
 use crate::keys::DeleteSet;
 use crate::lease::{Lease, LeaseCommand, LeaseOutcome};
-use crate::level::{FIRST_LEVEL, SCALE_LEVEL};
+use crate::level::{FIRST_LEVEL, RELEASE_0_2_LEVEL, SCALE_LEVEL};
 use crate::lock::{Claim, LockGrant, NotHolder, Release, ReleaseSet, Resolution};
 use crate::operation::Operations;
 use crate::outcome::{Applied, Outcome, RESOLVED};
@@ -405,7 +405,7 @@ impl State {
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         let newest = self.store.revision;
-        if revision > newest + u64::from(by_leader) {
+        if revision > newest + u64::from(by_leader || self.level >= RELEASE_0_2_LEVEL) {
             return Some(Outcome::RevisionAhead { revision: newest });
         }
         let Some(history) = &mut self.store.history else {

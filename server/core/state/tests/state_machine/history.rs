@@ -123,6 +123,26 @@ fn full_compaction_frees_all_superseded_values() {
     assert_eq!(value_at(&node, "a", 3), None);
 }
 
+/// Regression: a client could not free the values of a delete until another write followed it.
+#[test]
+fn client_can_compact_the_changes_of_the_current_revision() {
+    for level in [state::LOG_LEVEL, state::RELEASE_0_2_LEVEL] {
+        let mut node = node_at(level);
+        execute(&mut node, put("a", &"long ".repeat(40)));
+        execute(&mut node, delete("a"));
+        let mut compact =
+            |revision| execute(&mut node, Command::Compact { revision, by_leader: false });
+        assert_eq!(compact(5), Outcome::RevisionAhead { revision: 3 });
+        if level == state::LOG_LEVEL {
+            assert_eq!(compact(4), Outcome::RevisionAhead { revision: 3 });
+            continue;
+        }
+        assert_eq!(compact(4), Outcome::Compacted { revision: 3 });
+        trim(&mut node.state);
+        assert!(!node.state.feed().window_keeps_values());
+    }
+}
+
 #[test]
 fn history_is_compacted_by_age_count_and_size() {
     let mut node = node_at(HISTORY_LEVEL);
