@@ -224,7 +224,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Purpose::History(read) => self.snapshots.handle_history_read(read, results),
             Purpose::SparseValues(read) => {
-                self.run_writer.handle_read(&mut self.engine, read, results)
+                self.run_writer.handle_read(&mut self.engine, read, results);
             }
             Purpose::Feed(reader, run) => self.deliver_feed(reader, run, results),
             Purpose::Merge(read) => self.logs.handle_read(read, results),

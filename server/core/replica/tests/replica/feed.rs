@@ -18,6 +18,7 @@ mod retention;
 mod sender;
 mod shortage;
 mod sparse;
+mod unchanged;
 mod writer;
 
 /// The changes of one round of [`overwrite`], and the size of each value.
