@@ -4,9 +4,8 @@
 //! a quiet node writes no runs, or at once if changes have left the window. Those are the
 //! *backlog*: they stay in memory, and delay the next checkpoint, until their run is durable.
 //!
-//! Beside a fast log, a few values would keep many slots. A batch therefore also starts whenever
-//! the Raft log has grown by a few slots, and first has its values [copied](copier) out of sparse
-//! ones.
+//! Beside a fast log, a few values would keep many slots. A batch therefore first has its values
+//! [copied](copier) out of sparse slots, and starts early if it has such values.
 //!
 //! | Condition | Response |
 //! | --- | --- |
@@ -21,7 +20,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Engine, Location, ReadError, SpaceLevel};
 use raft::{Micros, RoleKind};
-use state::{EncodedRun, FEED_LEVEL, RunSize, Runs, State};
+use state::{EncodedRun, FEED_LEVEL, RunSize, Runs, SparseValues, State, Unwritten};
 
 use self::copier::Copier;
 use crate::context::Context;
@@ -36,8 +35,9 @@ mod copier;
 
 /// A batch has at least this many runs, unless it is urgent, and at most four times as many.
 const BATCH_RUNS: u64 = 16;
-/// A batch of any size starts once the Raft log has grown by this many slots.
-const BATCH_SLOTS: u64 = 2;
+/// The unwritten changes are searched for sparse values whenever the Raft log has grown by this
+/// many slots.
+const SEARCH_SLOTS: u64 = 2;
 /// Backpressure begins when the unwritten changes would fill this many runs.
 const LAG_RUNS_MAX: u64 = 8 * BATCH_RUNS;
 /// It also begins when they take this much memory, which long keys reach first.
@@ -51,7 +51,7 @@ pub(crate) struct RunWriter {
     copier: Copier,
     /// The size of the next batch, if the copier has moved its values or is moving them.
     copied_changes: Option<u64>,
-    /// [`Engine::log_bytes_consumed`] when a batch last reached the newest change.
+    /// [`Engine::log_bytes_consumed`] at the last complete search for sparse values.
     log_bytes: u64,
     /// The batch that the worker is encoding, and [`Engine::captures`] when it began.
     encoding: Option<(Task<Vec<EncodedRun>>, u64)>,
@@ -159,33 +159,32 @@ impl RunWriter {
             return;
         }
         let (feed, size) = (state.feed(), run_size(cx.engine, cx.tuning));
-        let (log_bytes, batch_changes) =
-            (cx.engine.log_bytes_consumed(), BATCH_RUNS * size.changes as u64);
-        // On a full disk, a small batch would take more space than it frees.
-        let has_space = has_space_for_history(cx.engine);
-        let is_log_ahead =
-            has_space && log_bytes - self.log_bytes >= BATCH_SLOTS * cx.engine.meta().slot_bytes;
-        let changes_min = if is_log_ahead || copied_changes.is_some() { 1 } else { batch_changes };
-        let changes_max = copied_changes.unwrap_or(4 * batch_changes);
-        let Some(unwritten) = feed.unwritten(changes_min, changes_max) else {
-            if is_log_ahead {
-                self.log_bytes = log_bytes;
-            }
+        let batch_changes = BATCH_RUNS * size.changes as u64;
+        let (changes_min, changes_max) =
+            copied_changes.map_or((batch_changes, 4 * batch_changes), |changes| (1, changes));
+        let due = feed.unwritten(changes_min, changes_max);
+        // On a full disk, the copies would take space before they free any.
+        let may_copy = copied_changes.is_none() && has_space_for_history(cx.engine);
+        let (log_bytes, is_batch_due) = (cx.engine.log_bytes_consumed(), due.is_some());
+        let is_search_due =
+            may_copy && log_bytes - self.log_bytes >= SEARCH_SLOTS * cx.engine.meta().slot_bytes;
+        let unwritten = due.or_else(|| is_search_due.then(|| feed.unwritten(1, changes_max))?);
+        let sparse = unwritten.as_ref().filter(|_| may_copy).and_then(|unwritten| {
+            feed.sparse_values(unwritten, |slot| cx.engine.filled_bytes(slot))
+        });
+        let has_more = |(it, sparse): (&Unwritten, &SparseValues)| sparse.changes < it.changes();
+        if is_search_due && !unwritten.as_ref().zip(sparse.as_ref()).is_some_and(has_more) {
+            self.log_bytes = log_bytes;
+        }
+        let Some(unwritten) = unwritten.filter(|_| is_batch_due || sparse.is_some()) else {
             return;
         };
         let fitting = LAG_BYTES_MAX / feed.change_bytes().max(1);
         let by_lag = unwritten.first_number() + fitting.min(LAG_RUNS_MAX * size.changes as u64);
         let number_max = number_max.max(Some(by_lag.max(feed.next_number())));
         self.number_max = number_max.filter(|_| cx.engine.space_level() == SpaceLevel::Plenty);
-        let sparse = (has_space && copied_changes.is_none())
-            .then(|| feed.sparse_values(&unwritten, |slot| cx.engine.filled_bytes(slot)))
-            .flatten();
-        let changes = sparse.as_ref().map_or(unwritten.changes(), |sparse| sparse.changes);
-        if unwritten.first_number() + changes == feed.next_number() {
-            self.log_bytes = log_bytes;
-        }
         if let Some(sparse) = sparse {
-            self.copied_changes = Some(changes);
+            self.copied_changes = Some(sparse.changes);
             self.copier.start(cx.engine, values, sparse.values);
         } else {
             let task = cx.worker.spawn(move || unwritten.encode(size));
