@@ -278,14 +278,43 @@ fn cluster_with_a_log_is_not_empty_and_a_restart_deletes_it() {
     assert_eq!(contents(&target), contents(&source));
 }
 
+/// Regression: a cluster refused its own backup, because a merged batch exceeded its size limit.
 #[test]
-fn batch_above_the_size_limit_is_reported_with_its_log() {
+fn merged_batch_above_the_size_limit_is_split() {
+    let [source, target] = [(); 2].map(|()| Node::start_with(&["--value-bytes-max", "64KiB"]));
+    let positions = with_client(&source, async |client| {
+        let (log, mut positions) = (client.log("orders"), Vec::new());
+        for number in 0..150 {
+            positions.push(log.append([format!("{number:03000}")]).await.unwrap().start);
+        }
+        positions
+    });
+    let has_merged = async |client: Client| {
+        let keys = client.count(0, KeyRange::between(LOG_KEYS, RESERVED_KEYS)).await;
+        keys.unwrap().count < 150
+    };
+    wait::until("the leader merges the first batches", || with_client(&source, has_merged));
+    // This position is in the merged batch, but not in the first of its pieces.
+    with_client(&source, async |client| client.log("orders").trim(positions[50]).await.unwrap());
+    let (file, backup) = (source.files().path("backup"), source.save());
+    source.text(&["backup", "save", &file]);
+    let expected = contents(&source);
+    assert_eq!(expected[0].messages.len(), 100);
+    target.run(&["backup", "restore", &file]).expect(0, &[]);
+    assert_eq!(contents(&target), expected);
+    append(&source, "orders", &["later"]);
+    restore_live(&source, &backup, "orders", &["--yes"]).expect(0, &[]);
+    assert_eq!(contents(&source), expected);
+}
+
+#[test]
+fn message_above_the_size_limit_is_reported_with_its_log() {
     let (source, target) = (Node::start(), Node::start_with(&["--value-bytes-max", "64KiB"]));
     source.put("city", "Berlin");
     append(&source, "orders", &[&"x".repeat(100 << 10)]);
     let (file, backup) = (source.files().path("backup"), source.save());
     source.text(&["backup", "save", &file]);
-    let problem = ["a batch of log `orders`", "--value-bytes-max"];
+    let problem = ["a message of log `orders`", "--value-bytes-max"];
     target.run(&["backup", "restore", &file]).expect(1, &problem);
     restore_live(&target, &backup, "orders", &["--yes"]).expect(1, &problem);
     assert_eq!(target.text(&["range"]), "");

@@ -21,6 +21,7 @@ use crate::preflight::{PreflightArgs, nothing_restored, require_write};
 
 mod decoder;
 mod restorer;
+mod split;
 mod summary;
 
 /// The number of logs that are deleted or checked concurrently.

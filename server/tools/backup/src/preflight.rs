@@ -147,7 +147,7 @@ impl Preflight {
     pub(crate) fn add_log(&mut self, name: &Bytes, log: &LogNeeds, replaced: Option<Amount>) {
         let growth = log.size - replaced.unwrap_or_default();
         self.grow(name, growth);
-        self.add_size(log.batch_bytes_max, || format!("a batch of log `{}`", escaped(name)));
+        self.add_size(log.batch_bytes_max, || format!("a message of log `{}`", escaped(name)));
         self.has_replacement |= replaced.is_some();
         if replaced.is_some() && (growth.bytes > 0 || growth.keys > 0) {
             self.growing_log = Some(name.clone());

@@ -16,6 +16,7 @@ use tokio::task::{JoinError, JoinHandle, JoinSet, yield_now};
 
 use super::check_unfinished;
 use super::decoder::{Head, Part};
+use super::split::split;
 use crate::preflight::PreflightArgs;
 
 /// The size at which a write is sent, unless the cluster's size limit is lower.
@@ -51,6 +52,8 @@ struct Current {
     /// The parts of the next write, and their size in a request.
     parts: Vec<Part>,
     bytes: usize,
+    /// The position of the first batch.
+    first_batch: Option<u64>,
     head: Option<Head>,
 }
 
@@ -76,6 +79,17 @@ impl LogRestorer {
         part: Part,
         replace: bool,
     ) -> Result<(), Failure> {
+        let Part::Batch(batch) = part else { return self.add(log, part, replace).await };
+        let pieces = split(batch, self.bytes_max).map_err(|error| {
+            Failure::failed(format!("a batch of log `{}` is malformed: {error}", escaped(&log)))
+        })?;
+        for piece in pieces {
+            self.add(log.clone(), Part::Batch(piece), replace).await?;
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, log: Bytes, part: Part, replace: bool) -> Result<(), Failure> {
         if self.current.as_ref().is_some_and(|current| *current.log.name() != log) {
             self.end_log().await?;
         }
@@ -85,10 +99,14 @@ impl LogRestorer {
             in_flight: None,
             parts: Vec::new(),
             bytes: 0,
+            first_batch: None,
             head: None,
         });
         let batch_bytes = match &part {
-            Part::Batch(batch) => batch.bytes.len(),
+            Part::Batch(batch) => {
+                current.first_batch.get_or_insert(batch.position);
+                batch.bytes.len()
+            }
             Part::Cursor { .. } => 0,
             Part::Fingerprint { fingerprint, .. } => fingerprint.source.len(),
             Part::Head(head) => {
@@ -99,7 +117,7 @@ impl LogRestorer {
             }
         };
         if batch_bytes > self.bytes_max {
-            let problem = oversized_batch(current.log.name(), batch_bytes, self.bytes_max);
+            let problem = oversized_message(current.log.name(), batch_bytes, self.bytes_max);
             return Err(Failure::failed(problem).hint("raise --value-bytes-max on all nodes"));
         }
         // For three operations of a request, only the batches count toward the size limit. They
@@ -109,7 +127,7 @@ impl LogRestorer {
         if current.bytes > 0 && current.bytes + bytes > WRITE_BYTES.min(self.bytes_max) {
             let (restore, parts) = current.take_write().await?;
             current.in_flight =
-                Some(tokio::spawn(write(current.log.clone(), restore, parts, None)));
+                Some(tokio::spawn(write(current.log.clone(), restore, parts, no_ending)));
             // Start the write now, because the caller may block the thread while it reads ahead.
             yield_now().await;
         }
@@ -138,8 +156,17 @@ impl LogRestorer {
             return Ok(());
         }
         self.wait_until_in_flight(LOGS_IN_FLIGHT_MAX - 1).await?;
-        self.finishing
-            .spawn(async move { Ok((name, write(log, restore, parts, Some(head)).await?)) });
+        let first_batch = current.first_batch.unwrap_or(u64::MAX);
+        self.finishing.spawn(async move {
+            let ending = ending(head, first_batch);
+            // Only an ending of two operations fits into one write with a batch of any size.
+            let (restore, parts) = if head.floor > first_batch {
+                (write(log.clone(), restore, parts, no_ending).await?, Vec::new())
+            } else {
+                (restore, parts)
+            };
+            Ok((name, write(log, restore, parts, ending).await?))
+        });
         Ok(())
     }
 
@@ -167,10 +194,10 @@ impl Current {
     }
 }
 
-/// Describes a batch that exceeds the cluster's size limit.
-fn oversized_batch(log: &[u8], bytes: usize, limit: usize) -> String {
+/// Describes a message whose batch exceeds the cluster's size limit.
+fn oversized_message(log: &[u8], bytes: usize, limit: usize) -> String {
     let log = escaped(log);
-    format!("a batch of log `{log}` has {bytes} bytes, but the cluster's limit is {limit}")
+    format!("a message of log `{log}` takes {bytes} bytes, but the cluster's limit is {limit}")
 }
 
 /// Converts the error of a write of `log`.
@@ -180,12 +207,27 @@ pub(super) fn explain(log: &[u8], error: client::Error) -> Failure {
     Failure { message: format!("cannot restore log `{log}`: {}", failure.message), ..failure }
 }
 
-/// Writes `parts`. Begins the restore first if necessary, and finishes it if there is a `head`.
+/// Returns the operations that finish the restore of a log, given its ID. A restore accepts a floor
+/// only up to the position `first_batch`, which a split may have lowered, so a trim does the rest.
+fn ending(head: Head, first_batch: u64) -> impl FnOnce(u64) -> Vec<LogAction> {
+    let Head { deleted, floor, retention, .. } = head;
+    move |id| {
+        let finish = LogAction::FinishRestore { id, deleted, floor: floor.min(first_batch) };
+        let trim = (floor > first_batch).then_some(LogAction::Trim { before: floor });
+        [finish].into_iter().chain(trim).chain([LogAction::Retain(retention)]).collect()
+    }
+}
+
+fn no_ending(_: u64) -> Vec<LogAction> {
+    Vec::new()
+}
+
+/// Writes `parts` and then the `ending`. Begins the restore first if necessary.
 async fn write(
     log: Log,
     restore: Restore,
     parts: Vec<Part>,
-    head: Option<Head>,
+    ending: impl FnOnce(u64) -> Vec<LogAction>,
 ) -> Result<Restore, Failure> {
     let id = match restore {
         Restore::Refused => return Ok(restore),
@@ -209,11 +251,7 @@ async fn write(
         }
         Part::Head(_) => None,
     };
-    let mut actions: Vec<_> = parts.into_iter().filter_map(action).collect();
-    if let Some(Head { deleted, floor, retention, .. }) = head {
-        actions.push(LogAction::FinishRestore { id, deleted, floor });
-        actions.push(LogAction::Retain(retention));
-    }
+    let actions = parts.into_iter().filter_map(action).chain(ending(id)).collect();
     log.write(actions).await.map_err(|error| explain(log.name(), error))?;
     Ok(Restore::Begun { id })
 }

@@ -10,6 +10,7 @@ use state::{Amount, LOG_KEYS, RESERVED_KEYS};
 use support::text::counted;
 
 use super::decoder::{Head, Part};
+use super::split::required_bytes;
 use crate::preflight::{LogNeeds, amount};
 
 /// The size of the key of a batch or a mark, without the log's name.
@@ -23,6 +24,7 @@ const CURSOR_BYTES: usize = 64;
 #[derive(Default)]
 pub(crate) struct LogSummary {
     pub(crate) head: Head,
+    /// The size of the largest batch, once all batches are split as far as possible.
     pub(crate) batch_bytes_max: usize,
     pub(crate) has_fingerprint: bool,
     /// The position of the last batch, or 0.
@@ -40,7 +42,9 @@ impl LogSummary {
         let (keys, bytes) = match part {
             Part::Batch(batch) => {
                 self.last = batch.position;
-                self.batch_bytes_max = self.batch_bytes_max.max(batch.bytes.len());
+                if batch.bytes.len() > self.batch_bytes_max {
+                    self.batch_bytes_max = self.batch_bytes_max.max(required_bytes(&batch));
+                }
                 (2, batch.bytes.len() + MARK_BYTES)
             }
             Part::Head(head) => {
