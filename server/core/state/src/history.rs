@@ -8,8 +8,8 @@
 //! This is the *window*: the part of the history that is in memory. The [feed](crate::feed) is on
 //! disk, and only its floor, `feed_from`, is stored here.
 //!
-//! A revision may have no changes, because an append to a log takes one. Any number of such
-//! revisions may precede, separate or follow the changes.
+//! A revision may have no changes. Any number of such revisions may precede, separate or follow the
+//! changes.
 //!
 //! Invariants:
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are

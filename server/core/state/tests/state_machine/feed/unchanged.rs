@@ -1,4 +1,4 @@
-//! Revisions without changes, which appends to a log take.
+//! Revisions without changes.
 
 use protocol::{ChangePosition, Operation};
 use state::fuzzing::backfill::state_snapshot;
