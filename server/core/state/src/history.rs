@@ -37,7 +37,7 @@ use crate::record_size;
 
 pub(crate) mod backfill;
 pub(crate) mod page;
-mod relocation;
+pub(crate) mod relocation;
 pub(crate) mod retention;
 pub(crate) mod starts;
 

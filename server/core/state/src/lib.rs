@@ -88,11 +88,12 @@ pub use entry::{
 };
 pub use feed::directory::Runs;
 pub use feed::run::{EncodedRun, InvalidRun, Run, RunSize};
-pub use feed::sparse::{CopiedValue, SparseValues};
+pub use feed::sparse::SparseValues;
 pub use feed::unwritten::Unwritten;
 pub use feed::{Feed, revision_after};
 pub use history::backfill::Backfill;
 pub use history::page::{HistoryPage, InvalidHistory, NextPage};
+pub use history::relocation::CopiedValue;
 pub use history::retention::Retention;
 pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, RevisionMeta};
 pub use import::{

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::{Location, ValueRequest, value_footprint};
+use engine::{ValueRequest, value_footprint};
 
 use super::Feed;
 use super::unwritten::Unwritten;
@@ -27,15 +27,6 @@ pub struct SparseValues {
     pub values: Vec<ValueRequest>,
     /// The number of changes that have no further such values.
     pub changes: u64,
-}
-
-/// A durable copy of one of the [`SparseValues`].
-#[derive(Debug)]
-pub struct CopiedValue {
-    /// The request that has read the value.
-    pub from: ValueRequest,
-    /// The location of the copy.
-    pub to: Location,
 }
 
 impl Feed<'_> {

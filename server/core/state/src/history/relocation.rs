@@ -2,13 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use engine::Location;
+use engine::{Location, ValueRequest};
 
 use super::History;
-use crate::feed::sparse::CopiedValue;
 use crate::item::Item;
 use crate::keys::Keys;
 use crate::value::ValueRef;
+
+/// A durable copy of one of the [`SparseValues`](crate::SparseValues).
+#[derive(Debug)]
+pub struct CopiedValue {
+    /// The request that has read the value.
+    pub from: ValueRequest,
+    /// The location of the copy.
+    pub to: Location,
+}
 
 impl History {
     /// Updates the history after a key's current value has moved in the log. The change that wrote

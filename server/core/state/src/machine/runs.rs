@@ -6,8 +6,8 @@ use protocol::ChangePosition;
 use super::State;
 use crate::feed::Feed;
 use crate::feed::directory::Runs;
-use crate::feed::sparse::CopiedValue;
 use crate::history::History;
+use crate::history::relocation::CopiedValue;
 use crate::store::Store;
 
 impl State {
