@@ -37,7 +37,8 @@ mod window;
 const TURN_BYTES: usize = 256 << 10;
 /// The highest cost and weight of a light command.
 const LIGHT_COST_MAX: usize = 2 << 10;
-/// Flows count as competing for this long after commands of two of them have followed each other.
+/// Flows count as competing for this long after commands of two of them have followed each other
+/// within this time.
 const COMPETITION_US: u64 = 60_000_000;
 /// The key of this node among the flows of its peers. No node has this ID.
 const LOCAL: u64 = 0;
@@ -86,7 +87,8 @@ pub(crate) struct Scheduler {
     light_allowance: usize,
     window: ProposalWindow,
     leadership: (Term, Option<NodeId>),
-    last_sender: Option<Sender>,
+    /// The sender and the time of the last command.
+    last_command: Option<(Sender, Micros)>,
     competing_until: Micros,
 }
 
@@ -112,7 +114,7 @@ impl Scheduler {
             light_allowance: 0,
             window: ProposalWindow::new(window_bytes_max),
             leadership: (Term(0), None),
-            last_sender: None,
+            last_command: None,
             competing_until: Micros(0),
         }
     }
@@ -132,7 +134,9 @@ impl Scheduler {
         bytes: usize,
         weigh: impl FnOnce() -> usize,
     ) -> bool {
-        if self.last_sender.replace(sender).is_some_and(|last| last != sender) {
+        let is_competitor =
+            |(last, at): (Sender, Micros)| last != sender && now < at.plus(COMPETITION_US);
+        if self.last_command.replace((sender, now)).is_some_and(is_competitor) {
             self.enforce_window(now);
         }
         if self.queue.is_empty() {
