@@ -303,7 +303,8 @@ fn merged_batch_above_the_size_limit_is_split() {
     target.run(&["backup", "restore", &file]).expect(0, &[]);
     assert_eq!(contents(&target), expected);
     append(&source, "orders", &["later"]);
-    restore_live(&source, &backup, "orders", &["--yes"]).expect(0, &[]);
+    let replace = ["--into-live", "--log", "orders", "--replace-logs", "--yes"];
+    source.restore(&backup, &replace).expect(0, &[]);
     assert_eq!(contents(&source), expected);
 }
 
