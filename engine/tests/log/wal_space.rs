@@ -88,8 +88,12 @@ fn first_file_that_cannot_grow_makes_the_log_full() {
         let wal = Wal::open_with(&dir, &options).unwrap();
         assert!(checked_indices(&wal).into_iter().eq(51..=durable));
         disk.free().unwrap();
-        kit::wait::until("the log has space", || wal.append(payload(durable + 1)).is_ok());
-        sync_each_upto(&wal, durable + 100);
+        // An allocation that began on the full disk can fail after an entry has been accepted.
+        for index in durable + 1..=durable + 100 {
+            kit::wait::until("the log accepts an entry", || wal.append(payload(index)).is_ok());
+            kit::wait::until("the log has space", || wal.sync().is_ok());
+        }
+        assert!(checked_indices(&wal).into_iter().eq(51..=durable + 100));
     }
 }
 
