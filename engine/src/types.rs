@@ -200,6 +200,8 @@ pub(crate) enum ValuesOwner {
     Cleaner,
     /// The engine's caller wrote the batch to retain old data for a limited time.
     History,
+    /// The engine's caller wrote the batch to replace many small values with a few large ones.
+    Packing,
 }
 
 /// A token for an application state that the caller captured for a checkpoint. It lists the log

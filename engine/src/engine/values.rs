@@ -100,6 +100,18 @@ impl<D: Disk> Engine<D> {
         self.values.commit(ValuesOwner::History, id, self.capture_seq);
     }
 
+    /// Like [`Engine::append_history_values`], for values that replace many smaller ones. They have
+    /// log files of their own, and the lowest priority.
+    pub fn append_packed_values(&mut self, mut batch: ValueBatch) -> u64 {
+        assert!(batch.len() <= self.entry_bytes_max(), "values are too large");
+        self.values.append(ValuesOwner::Packing, batch.take())
+    }
+
+    /// Records that the caller's state points to the packed values up to `id`, or never will.
+    pub fn commit_packed_values(&mut self, id: u64) {
+        self.values.commit(ValuesOwner::Packing, id, self.capture_seq);
+    }
+
     /// Returns how often the caller has captured its state with [`Engine::value_slots`]. While this
     /// number stays the same, no log file that the state has pointed to meanwhile is freed.
     pub fn captures(&self) -> u64 {
@@ -182,7 +194,10 @@ impl<D: Disk> Engine<D> {
     fn report_placed_values(&mut self, events: &mut Vec<Event>) {
         for PlacedValues { id, owner, location } in self.values.complete() {
             match owner {
-                ValuesOwner::Snapshot | ValuesOwner::Repair | ValuesOwner::History => {
+                ValuesOwner::Snapshot
+                | ValuesOwner::Repair
+                | ValuesOwner::History
+                | ValuesOwner::Packing => {
                     events.push(Event::ValuesPlaced { id, location });
                 }
                 ValuesOwner::Cleaner => self.cleaning.placed(id, location),
@@ -201,6 +216,7 @@ impl<D: Disk> Engine<D> {
             || send(ValuesOwner::Repair)
             || send(ValuesOwner::Snapshot)
             || send(ValuesOwner::History)
+            || send(ValuesOwner::Packing)
     }
 
     fn send_values_of(&mut self, owner: ValuesOwner, now_us: u64, events: &mut Vec<Event>) -> bool {
@@ -209,9 +225,13 @@ impl<D: Disk> Engine<D> {
         }
         let purpose = match owner {
             ValuesOwner::Cleaner => Purpose::Cleaning,
-            ValuesOwner::Snapshot | ValuesOwner::Repair | ValuesOwner::History => Purpose::Entries,
+            ValuesOwner::Snapshot
+            | ValuesOwner::Repair
+            | ValuesOwner::History
+            | ValuesOwner::Packing => Purpose::Entries,
         };
-        let may_grow = owner != ValuesOwner::History || self.has_space_to_grow();
+        let may_grow = !matches!(owner, ValuesOwner::History | ValuesOwner::Packing)
+            || self.has_space_to_grow();
         let ready_slot = self.slots.ready_for(purpose).filter(|_| may_grow);
         if let Some(slot) = ready_slot.filter(|_| self.would_block_log(owner)) {
             return self.roll_early(now_us, slot);

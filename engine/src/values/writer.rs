@@ -13,7 +13,8 @@
 //! | Garbage collector | First | `Cleaning` | When full |
 //! | Repair | Second | `Entries` | When full |
 //! | Snapshot | Third | `Entries` | When full, or when the snapshot is committed or dropped |
-//! | History | Last | `Entries`, but none once growth is refused | When full |
+//! | History | Fourth | `Entries`, but none once growth is refused | When full |
+//! | Packing | Last | As for the history | When full |
 //!
 //! Only one frame is in flight across all lanes. The garbage collector has one batch at a time, so
 //! it cannot starve the others.
@@ -112,7 +113,7 @@ pub(crate) struct ValueLog {
     frame_bytes_max: usize,
     random: Random,
     /// The queue and segment writer of each producer of values, indexed by `lane_of(owner)`.
-    lanes: [Lane; 4],
+    lanes: [Lane; 5],
     /// ID of the newest batch of values that was queued for writing.
     newest_id: u64,
     /// Number of the newest value segment (a log file that holds only values).
@@ -149,7 +150,7 @@ impl ValueLog {
             // Use a different random stream than the log, so that the segments of the two writers
             // get different salts (random values that identify a segment's frames).
             random: Random::new([seed, !stream]),
-            lanes: [0; 4].map(lane),
+            lanes: std::array::from_fn(lane),
             newest_id: 0,
             number,
             in_flight: Vec::new(),
@@ -414,6 +415,7 @@ fn lane_of(owner: ValuesOwner) -> usize {
         ValuesOwner::Snapshot => 1,
         ValuesOwner::Repair => 2,
         ValuesOwner::History => 3,
+        ValuesOwner::Packing => 4,
     }
 }
 

@@ -15,7 +15,7 @@
 //! Invariants: a batch has a span, and a span has a message. The spans ascend without overlapping,
 //! their ages do not rise, and the last span has the distance 0 and the age 0.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
@@ -215,6 +215,14 @@ impl<'a> Batch<'a> {
             let last = position.checked_sub(span.distance)?;
             let is_match = last >= position_min && time_ms.saturating_sub(span.age) >= time_ms_min;
             is_match.then(|| last.saturating_sub(span.count - 1).max(position_min))
+        })
+    }
+
+    /// Iterates over the positions of each span's messages, given the batch's position.
+    pub fn span_positions(&self, position: u64) -> impl Iterator<Item = RangeInclusive<u64>> {
+        self.spans().map(move |span| {
+            let last = position.saturating_sub(span.distance);
+            last.saturating_sub(span.count - 1)..=last
         })
     }
 

@@ -120,6 +120,11 @@ impl Compactor {
         self.pins.note(revision);
     }
 
+    /// Returns the oldest revision that a client may be reading page by page.
+    pub(crate) fn pinned_revision(&mut self, now: Micros) -> Option<u64> {
+        if self.pins.are_known(now) { self.pins.oldest(now) } else { Some(0) }
+    }
+
     /// Lifts the rate limit of the current purge, because a client waits for its end.
     pub(crate) fn finish_purge(&mut self) {
         self.purge_limiter.lift();

@@ -47,6 +47,7 @@ mod memory_limits;
 mod notifier;
 mod options;
 mod pacer;
+mod packer;
 pub mod peer_message;
 mod peers;
 mod proposer;

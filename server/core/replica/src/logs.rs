@@ -1,57 +1,76 @@
-//! Proposes the leader's commands for logs: the trims of retention, and the merges of small batches.
+//! Proposes the leader's commands for logs: the trims of retention, the releases of trimmed extents,
+//! and the upkeep that a regular sweep over all logs finds.
 //!
-//! The state lists what is due, so a new leader continues where the last one stopped, and an idle log
-//! costs nothing.
+//! The state lists what is due, so a new leader continues where the last one stopped.
 //!
 //! Invariants:
 //! - At most one *round* of commands is being read or is unapplied.
 //! - A command is harmless if it is late or repeated, because the state checks it when it is applied.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use engine::ReadError;
 use engine::disk::Disk;
-use raft::{LogIndex, Term};
-use state::{COMMAND_HEADER_BYTES, Command, ENTRY_HEADER_BYTES, MergeTask};
+use raft::{LogIndex, Micros, Term};
+use state::{BACKUP_READERS, Command, LogHold, State};
 
+pub(crate) use self::merges::Merges;
 use crate::context::Context;
 use crate::input::Outbox;
-use crate::space::refuses_growth;
-use crate::values::{Purpose, Values};
+use crate::values::Values;
 
-/// The limits of one round. Its trims and its merges each take a few milliseconds to apply.
-const ROUND_TRIMS_MAX: usize = 256;
-const ROUND_MERGES_MAX: usize = 8;
+mod merges;
 
-/// Decides when the leader trims and merges logs.
+/// The limits of one round, for each kind of command. Each takes a few milliseconds to apply.
+const ROUND_LOGS_MAX: usize = 256;
+const ROUND_BATCHES_MAX: usize = 4_096;
+/// The pause after a sweep that has found nothing to do.
+const SWEEP_PAUSE_US: u64 = 60_000_000;
+/// Every trimmed extent is held for this long, so that a backup that has just begun on another node
+/// can report its revision.
+const HOLD_US: u64 = 1_000_000;
+/// Trimmed extents are held up to this size, or up to the size of all retained ones.
+const HELD_BYTES_MAX: u64 = 1 << 30;
+
+/// What decides whether the leader holds trimmed extents.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HoldConditions {
+    /// The oldest revision that a paginated scan, such as a backup, may be reading.
+    pub(crate) scan: Option<u64>,
+    /// Whether a member is short of disk space or memory.
+    pub(crate) is_short: bool,
+}
+
+/// Decides when the leader trims, releases and converts the batches of logs.
 #[derive(Debug)]
 pub(crate) struct LogUpkeep {
-    entry_bytes_max: usize,
-    /// The groups whose batches are being read, by the number of the read.
-    reading: BTreeMap<u64, MergeTask>,
-    reads: u64,
-    /// The merges whose batches have been read.
-    ready: Vec<Command>,
+    pub(crate) merges: Merges,
     /// The term and an entry at or after the last command that was proposed.
     proposed: Option<(Term, LogIndex)>,
-    /// The next round begins after this log and this timer, so that busy logs cannot delay the others.
-    last_merged: Bytes,
+    /// The next round begins after this timer and this log, so that busy logs cannot delay the others.
     last_timer: Bytes,
+    last_released: Bytes,
+    /// The state's revision at each recent round, and at the last one before [`HOLD_US`].
+    revisions: VecDeque<(Micros, u64)>,
+    sweep: Sweep,
+}
+
+#[derive(Debug, Default)]
+struct Sweep {
+    /// The name from which the sweep continues.
+    next: Bytes,
+    has_found: bool,
+    /// When the next sweep begins, unless the feature level is no longer `level`.
+    resume_at: Micros,
+    level: u16,
 }
 
 impl LogUpkeep {
     /// Creates the component for a node whose entries hold at most `entry_bytes_max` bytes.
     pub(crate) fn new(entry_bytes_max: usize) -> LogUpkeep {
-        LogUpkeep {
-            entry_bytes_max,
-            reading: BTreeMap::new(),
-            reads: 0,
-            ready: Vec::new(),
-            proposed: None,
-            last_merged: Bytes::new(),
-            last_timer: Bytes::new(),
-        }
+        let (proposed, last_timer, last_released, revisions, sweep) = Default::default();
+        let merges = Merges::new(entry_bytes_max);
+        LogUpkeep { merges, proposed, last_timer, last_released, revisions, sweep }
     }
 
     /// Returns the commands that are due. The caller must propose them, and then call
@@ -60,33 +79,37 @@ impl LogUpkeep {
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         values: &mut Values,
-        applied: LogIndex,
-        timestamp_ms: u64,
+        (applied, timestamp_ms): (LogIndex, u64),
+        conditions: HoldConditions,
     ) -> Vec<Command> {
         if !cx.raft.is_leader_ready() || !cx.is_running() {
-            self.ready.clear();
+            self.merges.abandon();
+            self.revisions.clear();
             return Vec::new();
         }
         if self.proposed.is_some_and(|(term, index)| term == cx.raft.term() && index > applied) {
             return Vec::new();
         }
+        let mut due = self.merges.take_due(cx, values);
         let state = cx.state.read();
-        // Start no merge while space is short: a merge rewrites its messages, and the appends that
-        // would wait for it are rejected anyway.
-        if self.reading.is_empty() && self.ready.is_empty() && !refuses_growth(cx.raft, cx.engine) {
-            for mut task in state.merge_tasks(&self.last_merged.clone()).take(ROUND_MERGES_MAX) {
-                let wanted = std::mem::take(&mut task.wanted);
-                (self.last_merged, self.reads) = (task.log().clone(), self.reads + 1);
-                self.reading.insert(self.reads, task);
-                values.read(cx.engine, Purpose::Merge(self.reads), wanted);
+        let (now_ms, after) = (timestamp_ms.max(state.time_ms()), self.last_timer.clone());
+        for (timer, trim) in state.due_log_trims(now_ms, &after).take(ROUND_LOGS_MAX) {
+            self.last_timer = timer;
+            due.push(trim);
+        }
+        let (hold, mut batches) = (self.hold(&state, cx.now, conditions), 0);
+        for (log, release, extents) in
+            state.log_releases(hold, &self.last_released).take(ROUND_LOGS_MAX)
+        {
+            self.last_released = Bytes::copy_from_slice(log);
+            due.extend(release);
+            batches += extents;
+            if batches >= ROUND_BATCHES_MAX {
+                break;
             }
         }
-        let (now_ms, after) = (timestamp_ms.max(state.time_ms()), self.last_timer.clone());
-        for (timer, trim) in state.due_log_trims(now_ms, &after).take(ROUND_TRIMS_MAX) {
-            self.last_timer = timer;
-            self.ready.push(trim);
-        }
-        std::mem::take(&mut self.ready)
+        self.sweep.advance(&state, cx.now, now_ms, &mut due);
+        due
     }
 
     /// Records that the commands of a round are in the log, or have been rejected.
@@ -94,25 +117,49 @@ impl LogUpkeep {
         self.proposed = Some((cx.raft.term(), cx.raft.last_index()));
     }
 
-    /// Merges the batches that the read with this number has returned.
-    pub(crate) fn handle_read(&mut self, read: u64, results: Vec<Result<Bytes, ReadError>>) {
-        let Some(task) = self.reading.remove(&read) else { return };
-        let merged = match results.into_iter().collect::<Result<Vec<_>, _>>() {
-            Ok(values) => task.merge(&values).map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
-        let bytes_max = self.entry_bytes_max - ENTRY_HEADER_BYTES - COMMAND_HEADER_BYTES;
-        let merged = merged.and_then(|command| {
-            if matches!(&command, Command::Transaction { operations } if operations.len() > bytes_max) {
-                return Err("the merged batch exceeds an entry; raise --slot-bytes".to_owned());
+    fn hold(&mut self, state: &State, now: Micros, conditions: HoldConditions) -> LogHold {
+        self.revisions.push_back((now, state.revision()));
+        let is_old = |(at, _): &(Micros, u64)| at.plus(HOLD_US) <= now;
+        while self.revisions.get(1).is_some_and(is_old) {
+            self.revisions.pop_front();
+        }
+        if conditions.is_short {
+            return LogHold::NONE;
+        }
+        let reported = self.revisions.front().filter(|it| is_old(it)).map_or(0, |(_, it)| *it);
+        // An agent whose revision has left the history must take a new base anyway.
+        let oldest = state.feed().first_revision().min(state.feed().window_from());
+        let agents =
+            state.consumers().filter(|(name, _)| name.starts_with(BACKUP_READERS.as_bytes()));
+        let agents = agents.map(|(_, revision)| revision).filter(|revision| revision + 1 >= oldest);
+        LogHold {
+            appended_upto: agents.min().unwrap_or(u64::MAX),
+            trimmed_upto: reported.min(conditions.scan.unwrap_or(u64::MAX)),
+            bytes_max: HELD_BYTES_MAX.max(state.retained_log_bytes()),
+        }
+    }
+}
+
+impl Sweep {
+    /// Visits the next logs, and adds the commands that they need to `due`.
+    fn advance(&mut self, state: &State, now: Micros, now_ms: u64, due: &mut Vec<Command>) {
+        if std::mem::replace(&mut self.level, state.level()) == state.level()
+            && now < self.resume_at
+        {
+            return;
+        }
+        let mut batches = 0;
+        for (visited, log) in state.logs(&self.next, None).enumerate() {
+            if visited == ROUND_LOGS_MAX || batches >= ROUND_BATCHES_MAX {
+                (self.next, self.resume_at) = (Bytes::copy_from_slice(log.name()), now);
+                return;
             }
-            Ok(command)
-        });
-        // Retrying a group that cannot be merged would eventually block the log's producers.
-        self.ready.push(merged.unwrap_or_else(|error| {
-            let log = String::from_utf8_lossy(task.log());
-            tracing::warn!(%log, %error, "some small batches of a log stay unmerged");
-            task.skip()
-        }));
+            if let Some((command, count)) = state.log_upkeep(&log, now_ms) {
+                due.push(command);
+                (batches, self.has_found) = (batches + count, self.has_found || count > 0);
+            }
+        }
+        let pause_us = if std::mem::take(&mut self.has_found) { 0 } else { SWEEP_PAUSE_US };
+        (self.next, self.resume_at) = (Bytes::new(), now.plus(pause_us));
     }
 }

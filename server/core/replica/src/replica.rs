@@ -43,6 +43,7 @@ use crate::membership::{ClusterId, LocalMembership};
 use crate::memory::MemoryBudget;
 use crate::notifier::Notifier;
 use crate::options::ReplicaOptions;
+use crate::packer::Packer;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::published::{Published, Signals};
@@ -134,6 +135,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     deadlines: Deadlines,
     key_expiry: KeyExpiry,
     logs: LogUpkeep,
+    packer: Packer,
     cursor_order: CursorOrder,
     /// The engine's log start, while Raft does not know yet that this entry was durable.
     unreported_log_start: Option<raft::LogId>,
@@ -237,6 +239,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             deadlines: Deadlines::new(options.raft.tick),
             key_expiry: KeyExpiry::default(),
             logs: LogUpkeep::new(entry_bytes_max),
+            packer: Packer::default(),
             cursor_order: CursorOrder::default(),
             unreported_log_start: None,
             notifier: Notifier::default(),

@@ -229,6 +229,11 @@ pub(crate) fn refuses_growth(raft: &Raft, engine: &Engine<impl Disk>) -> bool {
     !engine.has_space_to_grow() || raft.quorum_credit_bytes().is_some_and(|it| !has_space(it))
 }
 
+/// Whether this leader or a majority is short of disk space.
+pub(crate) fn is_short_of_space(raft: &Raft, engine: &Engine<impl Disk>) -> bool {
+    engine.space_level() != SpaceLevel::Plenty || refuses_growth(raft, engine)
+}
+
 /// Whether history may use disk space. Replicating new entries has priority.
 pub(crate) fn has_space_for_history(engine: &Engine<impl Disk>) -> bool {
     engine.space_level() == SpaceLevel::Plenty && !engine.is_short_of_slots()

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{CachePolicy, Engine, Location, ReadError, ValueRequest};
-use raft::{Batch, Kind, Lane, Link, NodeId, SendId};
-use state::{ComparedValue, ItemRef, LoadedValues, State};
+use raft::{Batch, Kind, Lane, SendId};
+use state::{ComparedValue, ItemRef, LoadedValues, LogValueRead, State};
 
 use self::superseded::SupersededValues;
 use crate::context::{Context, Requester};
@@ -71,11 +71,14 @@ pub(crate) enum Purpose {
     /// The values are small batches of a log that the leader merges. The field is the number of the
     /// read.
     Merge(u64),
+    /// The values are the batches of extents that this node packs. The field is the number of the
+    /// read.
+    Pack(u64),
     /// The values are in a corrupt log file and are being checked for repair.
     Repair,
-    /// A peer has requested the value, because its own copy is unreadable. The fields are the peer,
-    /// its link and its request ID.
-    Peer(NodeId, Link, u64),
+    /// A peer has requested the value, because its own copy is unreadable. The second field turns
+    /// the values of an extent into the form that the peer stores.
+    Peer(Requester, Option<Box<LogValueRead>>),
 }
 
 /// Who reads the feed.
@@ -101,6 +104,7 @@ impl Purpose {
             | Purpose::SparseValues(_)
             | Purpose::Feed(..)
             | Purpose::Merge(_)
+            | Purpose::Pack(_)
             | Purpose::Repair
             | Purpose::Peer(..) => CachePolicy::Once,
         }
@@ -396,7 +400,7 @@ impl Values {
     pub(crate) fn serve(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
-        Requester { peer, link, id }: Requester,
+        requester @ Requester { peer, link, id }: Requester,
         key: &[u8],
         revision: u64,
     ) {
@@ -407,10 +411,18 @@ impl Values {
             // retry.
             return cx.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
         }
-        let purpose = Purpose::Peer(peer, link, id);
-        match self.of_revision(&state, key, revision) {
-            Some(wanted) => self.read(cx.engine, purpose, vec![wanted]),
-            None => cx.out.send(peer, link, Lane::Bulk, PeerMessage::Value { id, value: None }),
+        if let Some(wanted) = self.of_revision(&state, key, revision) {
+            return self.read(cx.engine, Purpose::Peer(requester, None), vec![wanted]);
+        }
+        match state.log_value_for_peer(key, revision) {
+            Some(mut extent) if !extent.read.wanted.is_empty() => {
+                let wanted = std::mem::take(&mut extent.read.wanted);
+                self.read(cx.engine, Purpose::Peer(requester, Some(extent.into())), wanted);
+            }
+            inline => {
+                let value = inline.and_then(|extent| extent.finish(Vec::new()));
+                cx.out.send(peer, link, Lane::Bulk, PeerMessage::Value { id, value });
+            }
         }
     }
 }

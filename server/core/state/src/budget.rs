@@ -15,6 +15,7 @@ use engine::Location;
 
 use crate::history::RevisionMeta;
 use crate::keys::DeleteSet;
+use crate::logs::Logs;
 use crate::outcome::Applied;
 use crate::store::{Edit, Store};
 
@@ -147,6 +148,10 @@ impl IncrementalDelete {
     /// See [`Store::relocate`].
     pub(crate) fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
         self.store.relocate(key, from, to, checksum);
+    }
+
+    pub(crate) fn logs_mut(&mut self) -> &mut Logs {
+        &mut self.store.logs
     }
 
     pub(crate) fn into_store(self) -> Store {

@@ -13,7 +13,7 @@ pub use crate::limits::{
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX,
 };
 use crate::metadata::{METADATA_BYTES_MAX, MetadataChange, MetadataKey};
-use crate::operation::{LogOpcode, OPERATION_HEADER_BYTES, Operations};
+use crate::operation::{OPERATION_HEADER_BYTES, Operations};
 
 /// The highest value to which a [revision bump](Command::JumpAhead) may raise the counters.
 /// Counters that start there cannot overflow in practice.
@@ -534,8 +534,7 @@ impl<'a> CommandRef<'a> {
     pub(crate) fn is_leader_only(&self) -> bool {
         if let CommandRef::Transaction { operations } = self {
             let first = Operations::new(operations, 0).log_operations().next();
-            return first
-                .is_some_and(|it| matches!(it.opcode, LogOpcode::Expire | LogOpcode::Merge));
+            return first.is_some_and(|it| it.opcode.is_upkeep());
         }
         matches!(
             self,

@@ -8,6 +8,9 @@ use engine::tree::Key;
 use crate::hash::{Domain, ItemHash};
 use crate::outcome::Outcome;
 
+/// The prefix of the names under which backup agents commit their offsets.
+pub const BACKUP_READERS: &str = "holdfast/backup/";
+
 /// The maximum number of consumers. A listing returns all of them in one response.
 pub const CONSUMERS_MAX: usize = 1_000;
 

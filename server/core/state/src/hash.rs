@@ -40,6 +40,9 @@ pub(crate) enum Domain {
     /// Derives the ID of a lease. Not part of the state hash.
     LeaseId = 14,
     Metadata = 24,
+    Log = 25,
+    /// Contributes to the checksum of an extent.
+    Batch = 26,
 }
 
 /// An incremental hasher. It is `Copy`, so two items with a common prefix can hash that prefix only

@@ -133,6 +133,17 @@ pub(crate) struct NewValue<'a> {
     pub(crate) end: Option<Expiry>,
 }
 
+impl NewValue<'_> {
+    /// Returns the value as the state stores it.
+    #[inline]
+    pub(crate) fn to_stored(self) -> Stored {
+        let digest = Digest::new(self.bytes.len(), self.checksum);
+        let is_inline = self.bytes.len() <= INLINE_BYTES_MAX;
+        let value = if is_inline { ValueRef::Inline(self.bytes) } else { ValueRef::At(self.place) };
+        Stored::new(digest.expect("the command's value length was validated"), value)
+    }
+}
+
 impl Item {
     /// Creates the tombstone for a delete at position `sub_revision` within `revision`. Both are 0
     /// for a key without a known delete.
@@ -149,15 +160,10 @@ impl Item {
     /// Creates the item for a put. `before` is the key's previous item.
     pub(crate) fn set(before: Option<&Item>, at: WrittenAt, value: NewValue<'_>) -> Item {
         let WrittenAt { revision, sub_revision } = at;
-        let digest = Digest::new(value.bytes.len(), value.checksum)
-            .expect("the command's value length was validated");
-        let found = match before.and_then(Item::location) {
-            _ if value.bytes.len() <= INLINE_BYTES_MAX => ValueRef::Inline(value.bytes),
-            Some(former) if mutant::is(Mutant::FormerPlaceKept) => ValueRef::At(former),
-            _ => ValueRef::At(value.place),
-        };
+        let former =
+            before.and_then(Item::location).filter(|_| mutant::is(Mutant::FormerPlaceKept));
         Item {
-            value: Stored::new(digest, found),
+            value: NewValue { place: former.unwrap_or(value.place), ..value }.to_stored(),
             create_revision: before.map_or(revision, |item| item.create_revision),
             mod_revision: revision,
             version_word: VersionWord::new(

@@ -17,7 +17,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::{ExpiryIndex, SessionRange};
 use crate::item::{Item, ItemTree, NewValue, WrittenAt, hash_key};
 use crate::layer::{KeyEntry, VisibleItems, merged};
-use crate::quota::QuotaUsage;
+use crate::quota::{Amount, QuotaUsage};
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
 use crate::self_check::{CheckStatus, Pass};
@@ -199,9 +199,14 @@ impl Keys {
     }
 
     /// Continues the incomplete counts of the quotas, and visits at most `keys_max` keys.
-    pub(crate) fn count_quota_usage(&mut self, keys_max: u64) {
+    /// `extra` returns what a key stands for outside the index.
+    pub(crate) fn count_quota_usage(
+        &mut self,
+        keys_max: u64,
+        extra: impl Fn(&[u8], &Item) -> Amount,
+    ) {
         let mut usage = mem::take(&mut self.totals.quotas);
-        usage.count(|start, end| self.stored(start, Some(end)), keys_max);
+        usage.count(|start, end| self.stored(start, Some(end)), extra, keys_max);
         self.totals.quotas = usage;
     }
 

@@ -8,8 +8,8 @@
 //! Invariants:
 //! - An entry is applied completely or, if it is invalid, not at all. If applying takes several
 //!   [steps](ApplyBudget), readers see each command either completely or not at all.
-//! - The revision starts at 1 and increases by one for each command that changes a key. Only an
-//!   explicit revision bump increases it otherwise.
+//! - The revision starts at 1 and increases by one for each command that changes a key, or
+//!   appends to a log. Only an explicit revision bump increases it otherwise.
 //! - The cluster time is the maximum time of all applied entries, so it never decreases.
 //! - The feature level never decreases.
 //! - An acquire is in a lock's queue exactly while its live session records it as `Queued`.
@@ -43,6 +43,7 @@ mod limits;
 mod lock;
 mod log_format;
 mod log_view;
+mod logs;
 mod machine;
 mod manage_grant;
 mod metadata;
@@ -71,7 +72,7 @@ pub use command::{
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
 pub use compare::{ComparedValue, Comparison, Operand, Verdict};
-pub use consumers::{CONSUMERS_MAX, RESTORE_MARKER};
+pub use consumers::{BACKUP_READERS, CONSUMERS_MAX, RESTORE_MARKER};
 pub use counters::{
     CLOCK_TOLERANCE_MS, COUNTER_FLOOR_MAX, ClockError, CounterBound, CounterSource, bump_counter,
     copied_position_limit, has_reached_clock,
@@ -111,6 +112,10 @@ pub use level::{
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
 pub use log_view::{BatchRef, LogView, log_name_id, log_tail_keys};
+pub use logs::{
+    BatchInfo, BatchRead, InvalidExtent, LogHold, LogValue, LogValueRead, PackTask, StoredLog,
+    ValueContent,
+};
 pub use machine::{
     ApplyError, CursorAdvance, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask, QuotaCharge,
     QuotaCharges, QuotaEstimate, ReservedKeys, State, UnappliedWrites,

@@ -9,7 +9,7 @@ mod record;
 pub use key::{LOG_KEYS, log_key_range};
 pub(crate) use key::{
     LogKey, LogKeys, MARKERS, MarkerQueue, Part, TASKS, TIMERS, first_name_key, horizon_key,
-    parse_queued, parse_task, parse_timer,
+    parse_queued, parse_task, parse_timer, parse_value_key,
 };
 pub use record::LogRecord;
 pub(crate) use record::{Cursor, Head, Mark, SavedFingerprint};

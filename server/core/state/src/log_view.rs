@@ -1,5 +1,5 @@
-//! Reads one log from the key index, without its batches' values. Every method takes a logarithmic
-//! number of lookups, except those that iterate.
+//! Reads one log from its head, its cursors and its extents, without loading a value. Every method
+//! takes a logarithmic number of lookups, except those that iterate.
 //!
 //! A view ignores the batches that the log's head marks as deleted, so its results do not depend on
 //! the progress of a paused delete.
@@ -7,16 +7,19 @@
 use bytes::Bytes;
 use protocol::{
     ConsumerStatus, CursorKind, Fingerprint, KeyRange, LogStatus, ProducerStatus, RetentionChange,
-    key_number,
 };
 
 use crate::hash::low_word;
-use crate::item::{Item, ItemRef, hash_key};
+use crate::item::{Item, hash_key};
 use crate::keys::Keys;
 use crate::log_format::{
     Cursor, Head, LOG_KEYS, LogKey, LogKeys, Mark, SavedFingerprint, horizon_key,
 };
-use crate::value::ValueRef;
+use crate::logs::{BatchInfo, Extent, Log, LogValue, Producer};
+use crate::store::Store;
+use crate::value::{Stored, ValueRef};
+
+mod batch_keys;
 
 /// The resolution of the age limit, in milliseconds. A log is trimmed at most this often for its age.
 const AGE_STEP_MS: u64 = 1_000;
@@ -26,22 +29,31 @@ const AGE_STEP_MS: u64 = 1_000;
 #[derive(Clone)]
 pub struct LogView<'a> {
     keys: &'a Keys,
+    /// The log's entry in the table, once it has had an extent or a producer without a name.
+    stored: Option<&'a Log>,
     /// The name in the keys: that of the log, or its [marker name](LogKeys::marker_name).
     name: LogKey,
     pub(crate) head: Head,
 }
 
-/// A stored batch.
+/// What a trim deletes as a whole: a batch, or a closed extent.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchRef<'a> {
     /// The position of the last message.
     pub position: u64,
-    /// The item whose value is the batch.
-    pub item: ItemRef<'a>,
     pub(crate) mark: Mark,
+    extent: Option<&'a Extent>,
 }
 
-impl BatchRef<'_> {
+impl<'a> BatchRef<'a> {
+    fn of_extent(extent: &'a Extent) -> BatchRef<'a> {
+        BatchRef { position: extent.last(), mark: extent.mark(), extent: Some(extent) }
+    }
+
+    fn of_batch((info, mark, _): (BatchInfo, Mark, &Stored)) -> BatchRef<'a> {
+        BatchRef { position: info.position, mark, extent: None }
+    }
+
     /// Returns the position of the first message.
     pub fn first(&self) -> u64 {
         self.mark.first
@@ -52,29 +64,36 @@ impl BatchRef<'_> {
         self.mark.time_ms
     }
 
-    /// Returns the number of messages from `position` on. It is interpolated if they have gaps.
-    fn count_from(&self, position: u64) -> u64 {
-        let (count, extent) =
-            (u64::from(self.mark.messages), self.position.saturating_sub(self.mark.first));
-        if position <= self.mark.first || extent == 0 {
-            return count;
+    /// Returns the position of the first message from `position` on, and the number of messages
+    /// from there on. Both are estimates within a merged batch of release 0.1.6.
+    ///
+    /// Requires: `position` is not above the last one.
+    fn seek(&self, position: u64) -> (u64, u64) {
+        let (first, count) = (self.mark.first, u64::from(self.mark.messages));
+        if position <= first {
+            return (first, count);
         }
-        let rest = u128::from(self.position - position) * u128::from(count.saturating_sub(1));
-        u64::try_from(rest / u128::from(extent)).map_or(count, |rest| rest + 1)
+        self.extent.and_then(|extent| extent.seek(position)).unwrap_or_else(|| {
+            let rest = u128::from(self.position - position) * u128::from(count.saturating_sub(1));
+            let rest = u64::try_from(rest / u128::from(self.position - first));
+            (position, rest.map_or(count, |rest| rest + 1))
+        })
     }
 }
 
 impl<'a> LogView<'a> {
-    pub(crate) fn open(keys: &'a Keys, log: LogKeys<'_>) -> Option<LogView<'a>> {
+    pub(crate) fn open(store: &'a Store, log: LogKeys<'_>) -> Option<LogView<'a>> {
+        let keys = &store.keys;
         let marker = || keys.item(&LogKeys(&log.marker_name()).head());
         let head = Head::decode(inline(keys.item(&log.head()).or_else(marker)?))?;
-        Some(LogView::with_head(keys, log, head))
+        Some(LogView::with_head(store, log, head))
     }
 
     /// Like [`LogView::open`], for a caller that has already read the log's current head.
-    pub(crate) fn with_head(keys: &'a Keys, log: LogKeys<'_>, head: Head) -> LogView<'a> {
+    pub(crate) fn with_head(store: &'a Store, log: LogKeys<'_>, head: Head) -> LogView<'a> {
         let name = if head.is_marker { log.marker_name() } else { LogKey::from(log.0) };
-        LogView { keys, name, head }
+        let stored = if head.is_marker { None } else { store.logs.get(log, head.id) };
+        LogView { keys: &store.keys, stored, name, head }
     }
 
     /// Returns the log's name.
@@ -161,19 +180,39 @@ impl<'a> LogView<'a> {
         self.status()
     }
 
-    /// Returns the key of the batch at `position`.
-    pub fn batch_key(&self, position: u64) -> impl AsRef<[u8]> + use<> {
-        self.log().batch(position)
+    /// Iterates over the stored values, from the one that holds or follows `position`.
+    pub fn values_from(&self, position: u64) -> impl Iterator<Item = LogValue<'a>> {
+        let position = position.max(self.head.deleted + 1);
+        let extents = self.extents_from(position);
+        let values = extents.flat_map(move |extent| extent.values_from(self.log(), position));
+        values.chain(self.key_values_from(position))
     }
 
-    /// Iterates over the batches, from the one that holds or follows `position`.
+    /// Iterates over the closed extents and the other batches, from the one that holds or follows
+    /// `position`.
     pub fn batches_from(&self, position: u64) -> impl Iterator<Item = BatchRef<'a>> + use<'a> {
-        let start = self.log().batch(position.max(self.head.deleted + 1));
-        let mut items = self.keys.range(&start, Some(&self.log().head()));
-        std::iter::from_fn(move || {
-            let ((key, batch), (_, mark)) = (items.next()?, items.next()?);
-            batch_ref(&key.bytes(), batch, mark)
-        })
+        let position = position.max(self.head.deleted + 1);
+        let parts = self.extents_from(position).flat_map(move |extent| {
+            let open = extent.is_open().then(|| extent.batches_from(position));
+            let closed = open.is_none().then(|| BatchRef::of_extent(extent));
+            open.into_iter().flatten().map(BatchRef::of_batch).chain(closed)
+        });
+        parts.chain(self.batch_keys_from(position).map(|(batch, _)| batch))
+    }
+
+    /// Returns the offset of the first retained message from `position` on, or else that of the next
+    /// message. Offsets count the messages of this log, without gaps.
+    pub fn offset_of(&self, position: u64) -> u64 {
+        let position = position.max(self.beginning());
+        match self.batch_from(position) {
+            Some(batch) => batch.mark.messages_end.saturating_sub(batch.seek(position).1),
+            None => self.end_offset(),
+        }
+    }
+
+    /// Returns the offset that the next message gets.
+    pub fn end_offset(&self) -> u64 {
+        self.last_mark().messages_end
     }
 
     /// Returns the first batch whose time is at least `time_ms`.
@@ -191,7 +230,7 @@ impl<'a> LogView<'a> {
         });
         LogStatus {
             name: Bytes::copy_from_slice(self.name()),
-            first: first.map_or(0, |batch| batch.mark.first.max(self.head.floor)),
+            first: first.map_or(0, |batch| batch.seek(self.head.floor).0),
             last: self.last(),
             messages: self.count_from(0),
             bytes: first.zip(self.last_batch()).map_or(0, |(a, b)| b.mark.bytes_since(&a.mark)),
@@ -203,9 +242,10 @@ impl<'a> LogView<'a> {
     }
 
     /// Returns whether messages were discarded that a consumer at `position` has not read. The result
-    /// is also true if only a gap in a merged batch lies between the position and a trim.
+    /// is also true if only a gap in a merged batch of release 0.1.6 lies between the position and a
+    /// trim.
     pub fn has_overtaken(&self, position: u64) -> bool {
-        let is_trimmed = |batch: BatchRef<'_>| batch.first().max(position) < self.head.floor;
+        let is_trimmed = |batch: BatchRef<'_>| batch.seek(position).0 < self.head.floor;
         // Position 0 stands for the oldest retained message.
         position > 0
             && (position <= self.head.deleted || self.batch_from(position).is_some_and(is_trimmed))
@@ -231,6 +271,7 @@ impl<'a> LogView<'a> {
         self.batch_below(position).map_or(self.head, |batch| Head {
             deleted: batch.position,
             deleted_ms: batch.time_ms(),
+            deleted_offset: batch.mark.messages_end,
             is_inherited: false,
             ..self.head
         })
@@ -246,16 +287,32 @@ impl<'a> LogView<'a> {
 
     /// Returns the last batch whose messages are all below `position`.
     pub(crate) fn batch_below(&self, position: u64) -> Option<BatchRef<'a>> {
-        let first = self.head.deleted + 1;
-        let [start, end] = [first, position.max(first)].map(|it| self.log().batch(it));
-        let mut items = self.keys.scan(&start, Some(&end)).rev();
-        let ((_, mark), (key, batch)) = (items.next()?, items.next()?);
-        batch_ref(&key.bytes(), batch?, mark?)
+        let batch = self.batch_key_below(position).or_else(|| {
+            let extents = &self.stored?.extents;
+            let index = extents.index_from(position);
+            let within = extents.get(index).filter(|extent| extent.is_open());
+            within.and_then(|it| it.batch_below(position)).map(BatchRef::of_batch).or_else(|| {
+                let extent = extents.get(index.checked_sub(1)?)?;
+                let open = extent.is_open().then(|| extent.batch_below(position)).flatten();
+                Some(open.map_or_else(|| BatchRef::of_extent(extent), BatchRef::of_batch))
+            })
+        });
+        batch.filter(|batch| batch.position > self.head.deleted)
     }
 
-    /// Counts the batches from `position` on.
-    pub(crate) fn count_batches_from(&self, position: u64) -> u64 {
-        self.keys.count(&self.log().batch(position), Some(&self.log().head())) / 2
+    /// Returns the totals from which the next batch continues.
+    pub(crate) fn last_mark(&self) -> Mark {
+        let empty = Mark { messages_end: self.head.deleted_offset, ..Mark::default() };
+        self.last_batch().map_or(empty, |batch| batch.mark)
+    }
+
+    /// Returns the producer without a name that has this epoch, unless it is a key.
+    pub(crate) fn producer(&self, epoch: u64) -> Option<&'a Producer> {
+        self.stored?.producer(epoch)
+    }
+
+    pub(crate) fn has_expired_producer(&self, now_ms: u64) -> bool {
+        self.stored.is_some_and(|log| log.has_expired_producer(now_ms))
     }
 
     /// Counts the named cursors of one kind.
@@ -306,11 +363,12 @@ impl<'a> LogView<'a> {
 
     /// Counts the retained messages from `position` on.
     fn count_from(&self, position: u64) -> u64 {
-        let position = position.max(self.beginning());
-        let ends = self.batch_from(position).zip(self.last_batch());
-        ends.map_or(0, |(first, last)| {
-            first.count_from(position).saturating_add(last.mark.messages_after(&first.mark))
-        })
+        self.end_offset().saturating_sub(self.offset_of(position))
+    }
+
+    fn extents_from(&self, position: u64) -> impl Iterator<Item = &'a Extent> + use<'a> {
+        let extents = self.stored.into_iter().map(|log| &log.extents);
+        extents.flat_map(move |extents| extents.from(extents.index_from(position)))
     }
 
     /// Returns the first batch that `is_match` accepts. It must also accept all later ones.
@@ -328,7 +386,7 @@ impl<'a> LogView<'a> {
         found
     }
 
-    fn log(&self) -> LogKeys<'_> {
+    pub(crate) fn log(&self) -> LogKeys<'_> {
         LogKeys(&self.name)
     }
 }
@@ -355,10 +413,4 @@ pub(crate) fn log_horizon(keys: &Keys) -> u64 {
 /// Returns an inline value. Any other value counts as empty, and so as malformed.
 pub(crate) fn inline(item: &Item) -> &[u8] {
     if let ValueRef::Inline(value) = item.value.to_ref() { value } else { &[] }
-}
-
-fn batch_ref<'a>(key: &[u8], batch: &'a Item, mark: &Item) -> Option<BatchRef<'a>> {
-    let (_, digits) = key.split_last_chunk::<{ protocol::SEQUENTIAL_DIGITS }>()?;
-    let position = key_number(b"", digits).filter(|it| i64::try_from(*it).is_ok())?;
-    Some(BatchRef { position, item: batch.to_ref(), mark: Mark::decode(inline(mark))? })
 }

@@ -37,6 +37,7 @@ mod history;
 mod items;
 mod leases;
 mod locks;
+mod logs;
 mod received;
 mod reuse;
 mod value_batcher;
@@ -151,6 +152,8 @@ pub struct Restorer {
     recent: u128,
     history: Option<HistoryBuilder>,
     runs: Runs,
+    /// The name and the ID of the log whose records are being decoded.
+    log: (Vec<u8>, u64),
     input_kind: InputKind,
     /// Threads that decode the keys of a checkpoint, if enabled.
     decoders: Option<Decoders>,
@@ -189,6 +192,7 @@ impl Restorer {
             recent: 0,
             history: None,
             runs: Runs::default(),
+            log: Default::default(),
             input_kind: InputKind::Checkpoint,
             decoders: None,
             failure: None,
@@ -288,7 +292,8 @@ impl Restorer {
             InputKind::Checkpoint => 0,
             InputKind::Peer(batcher) => batcher.memory_bytes(),
         };
-        keys.saturating_add(self.sessions.memory_bytes() + self.locks.memory_bytes() + queued)
+        let tables = self.sessions.memory_bytes() + self.locks.memory_bytes();
+        keys.saturating_add(tables + self.store.logs.memory_bytes() + queued)
     }
 
     /// Consumes the next bytes. After an error, every later call returns the same error.
@@ -355,7 +360,8 @@ impl Restorer {
         }
         store.hidden_below = header.hidden_below;
         let superseded = store.history.as_ref().map_or(0, History::located_bytes);
-        let (stated, found) = (header.located_bytes, store.keys.located_bytes() + superseded);
+        let current = store.keys.located_bytes() + store.logs.totals.located_bytes;
+        let (stated, found) = (header.located_bytes, current + superseded);
         if stated != found {
             return Err(RestoreError::LocatedBytes { stated, found });
         }
@@ -470,6 +476,7 @@ impl Restorer {
             return Err(RestoreError::Counter);
         }
         self.store.revision = revision;
+        self.store.logs.forgotten_revision = header.forgotten_log_revision;
         self.locks.grants = grants;
         self.sessions.opened = sessions_opened;
         self.history = header
@@ -502,6 +509,9 @@ impl Restorer {
             Kind::Lock => self.take_lock(body)?,
             Kind::Key | Kind::Previous | Kind::Change => return self.take_item(place.kind, body),
             Kind::RevisionMeta => return self.take_revision_meta(body),
+            Kind::Log | Kind::Producer | Kind::Extent => {
+                return self.take_log_record(place.kind, body);
+            }
         }
         self.record_raw(record);
         Ok(())
@@ -627,18 +637,16 @@ impl Restorer {
     }
 
     fn add(&mut self, ready: Ready) -> Result<(), Problem> {
-        if let Ready::Item(Kind::Key, key, item) = ready {
-            return self.add_key(key.as_slice(), item);
+        if !matches!(ready, Ready::Item(Kind::Key, ..) | Ready::Log(_)) {
+            self.end_keys();
         }
-        self.end_keys();
-        let history = self.history.as_mut().ok_or(NO_HISTORY)?;
+        let history = self.history.as_mut().ok_or(NO_HISTORY);
         match ready {
-            Ready::Item(Kind::Previous, key, item) => history.add_previous(key, item),
-            Ready::Item(_, key, item) => history.add_change(&self.store.keys, &key, item),
-            Ready::RevisionMeta(meta) => {
-                history.add_revision_meta(meta);
-                Ok(())
-            }
+            Ready::Item(Kind::Key, key, item) => self.add_key(key.as_slice(), item),
+            Ready::Log(record) => self.store.logs.restore(record, self.store.revision),
+            Ready::Item(Kind::Previous, key, item) => history?.add_previous(key, item),
+            Ready::Item(_, key, item) => history?.add_change(&self.store.keys, &key, item),
+            Ready::RevisionMeta(meta) => history.map(|history| history.add_revision_meta(meta)),
         }
     }
 }

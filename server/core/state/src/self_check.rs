@@ -114,7 +114,22 @@ impl Sum {
         weigh: impl Fn(&[u8], &V) -> (u128, usize),
     ) -> CheckStatus {
         let items = table.range(self.pass.next(), None);
-        self.pass.advance(self.total, weight_max, items, |key, item| Some(weigh(key, item)))
+        self.check_items(weight_max, items, |key, item| Some(weigh(key, item)))
+    }
+
+    /// Returns the first key that the memory self-check has not visited.
+    pub(crate) fn next_unchecked(&self) -> &[u8] {
+        self.pass.next()
+    }
+
+    /// Like [`Sum::check`], for `items` that start at [`Sum::next_unchecked`]; see [`Pass::advance`].
+    pub(crate) fn check_items<I>(
+        &mut self,
+        weight_max: usize,
+        items: impl Iterator<Item = (impl Deref<Target = [u8]>, I)>,
+        weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
+    ) -> CheckStatus {
+        self.pass.advance(self.total, weight_max, items, weigh)
     }
 }
 

@@ -1,13 +1,13 @@
 //! Serializes the state through a point-in-time view, while applying continues.
 //!
 //! The stream has a header with scalars and counts, followed by all consumers, sessions, leases,
-//! locks, keys, retained changes and runs, each kind in order. A view consists of copy-on-write
+//! locks, keys, logs, retained changes and runs, each kind in order. A view consists of copy-on-write
 //! clones, which cost nothing until the state changes. It omits the changes that runs hold.
 //!
 //! The stream has two forms. A checkpoint stores each large value as a location in this node's log,
 //! and from version 5 packs its keys and changes into blocks. A snapshot for a peer has plain
 //! records that embed every value; [`Expander`] produces it from a checkpoint, and equal states
-//! produce identical snapshots on all replicas.
+//! produce identical snapshots on all replicas that have packed the same extents.
 //!
 //! Only the header has its own checksum. Values carry theirs, the state hash covers all items, and
 //! the storage and transport layers checksum the stream in blocks.
@@ -26,6 +26,7 @@ use crate::feed::directory::Runs;
 use crate::item::{Item, hash_key};
 use crate::lease::Lease;
 use crate::lock::{Lock, Locks, hash_with_claims};
+use crate::logs::Logs;
 use crate::metadata::Metadata;
 use crate::record_size;
 use crate::session::{Session, Sessions};
@@ -67,6 +68,7 @@ pub struct View {
     leases: Tree<Lease>,
     locks: Tree<Lock>,
     keys: Drain<Item, CompactKey>,
+    logs: Logs,
     changes: ChangesView,
     runs: Runs,
     entries: EntryWriter,
@@ -97,6 +99,7 @@ enum Stage {
     Leases,
     Locks,
     Keys,
+    Logs,
     Changes,
     Runs,
     Done,
@@ -133,6 +136,7 @@ impl View {
             leases: sessions.leases.table.clone(),
             locks: locks.table.clone(),
             keys: store.keys.view().drain(),
+            logs: store.logs.clone(),
             changes: ChangesView::of(store.history.as_ref(), held_from),
             runs: runs.clone(),
             entries: EntryWriter::new(header.framing()),
@@ -203,16 +207,17 @@ impl View {
     /// often, so releasing the copies early avoids copy-on-write costs.
     pub fn release_streamed(&mut self) -> Option<DeferredDrop> {
         let View { stage, sessions, locks, .. } = self;
-        let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Runs | Stage::Done);
+        let is_past =
+            matches!(stage, Stage::Keys | Stage::Logs | Stage::Changes | Stage::Runs | Stage::Done);
         let has_any = !sessions.is_empty() || !locks.is_empty();
         (is_past && has_any)
             .then(|| DeferredDrop::default().with(mem::take(sessions)).with(mem::take(locks)))
     }
 
     pub(crate) fn into_deferred_drop(self) -> DeferredDrop {
-        let View { sessions, leases, locks, keys, changes, .. } = self;
+        let View { sessions, leases, locks, keys, logs, changes, .. } = self;
         let trees = DeferredDrop::default().with(sessions).with(leases).with(locks);
-        trees.with_drain(keys).with_changes(changes.into_changes())
+        logs.dismantle_into(trees).with_drain(keys).with_changes(changes.into_changes())
     }
 
     /// Encodes records of the current stage until `covered_bytes` reaches `end` or the stage ends.
@@ -262,7 +267,20 @@ impl View {
                 });
                 (flow, Stage::Keys)
             }
-            Stage::Keys => (self.stream_keys(end, out), Stage::Changes),
+            Stage::Keys => (self.stream_keys(end, out), Stage::Logs),
+            Stage::Logs => {
+                let mut records = self.logs.records_from(next_key);
+                records.find(|&(log, record)| {
+                    self.left = self.left.wrapping_sub(record.hash(log));
+                    self.is_corrupt |= !record.is_valid();
+                    !put(record.kind(), out, &|out| record.encode(log, out))
+                });
+                let next = records.next().map(|(log, record)| record.place(log).to_vec());
+                let flow =
+                    next.as_ref().map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()));
+                *next_key = next.unwrap_or_default();
+                (flow, Stage::Changes)
+            }
             Stage::Changes => (
                 self.changes.stream(&mut self.entries, &mut self.covered_bytes, end, out),
                 Stage::Runs,
@@ -348,7 +366,7 @@ fn stream<V: Clone, K: StoredKey>(
 
 /// Returns the log slots (log files) that store current values, values of old revisions or runs.
 fn value_slots(store: &Store, runs: &Runs) -> Vec<u32> {
-    let live = store.keys.live().slots();
+    let live = store.keys.live().slots().chain(store.logs.totals.live.slots());
     let superseded = store.history.iter().flat_map(|history| history.slots().slots());
     let feed = runs.slots().filter(|_| !mutant::is(Mutant::RunSlotsNotListed));
     live.chain(superseded).chain(feed).collect::<BTreeSet<_>>().into_iter().collect()

@@ -25,6 +25,7 @@ use crate::item::{Item, ItemRef, NewValue, WrittenAt};
 use crate::keys::{DeleteSet, Keys, PurgedKey};
 use crate::layer::{KeyEntry, merged};
 use crate::log_format::LOG_KEYS;
+use crate::logs::Logs;
 use crate::rbac::{AccessControl, LogRange, RESERVED_KEYS, Record};
 use crate::value::ValueRef;
 
@@ -39,6 +40,7 @@ pub(crate) use tree::{TreeEdit, ZnodeHints};
 pub(crate) struct Store {
     pub(crate) revision: u64,
     pub(crate) keys: Keys,
+    pub(crate) logs: Logs,
     pub(crate) history: Option<History>,
     /// The revision below which etcd's `Compact` call has hidden the history from etcd clients; see
     /// [`Store::visible`].
@@ -87,6 +89,7 @@ impl Store {
         Store {
             revision: FIRST_REVISION,
             keys: Keys::new(),
+            logs: Logs::default(),
             history: None,
             hidden_below: None,
             access_control: AccessControlCache::default(),
@@ -439,13 +442,14 @@ impl Store {
     /// Converts the store into parts that are freed in steps, because dropping a large store at
     /// once is slow.
     pub(crate) fn dismantle(self) -> DeferredDrop {
-        let Store { keys, history, .. } = self;
+        let Store { keys, logs, history, .. } = self;
         let (changes, tombstones) = history.map_or_default(History::into_parts);
-        keys.dismantle().with(tombstones).with_changes(changes)
+        logs.dismantle_into(keys.dismantle()).with(tombstones).with_changes(changes)
     }
 
     /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
     pub(crate) fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
+        self.logs.relocate(key, from, to, checksum);
         let item = self.keys.relocate(key, from, to, checksum);
         if let Some((history, item)) = self.history.as_mut().zip(item) {
             history.relocated(key, &item);
@@ -598,9 +602,13 @@ impl Edit<'_> {
     }
 
     /// Makes the edit create a revision even if it changes no key.
-    #[cfg_attr(not(any(test, feature = "simulated")), expect(dead_code, reason = "no caller yet"))]
     pub(crate) fn take_revision(&mut self) {
         self.store.is_revision_taken = true;
+    }
+
+    /// Returns the table of logs, whose changes are committed or undone with this edit.
+    pub(crate) fn logs(&mut self) -> &mut Logs {
+        &mut self.store.logs
     }
 
     /// Returns whether [`Edit::finish`] will create a revision.
@@ -613,6 +621,7 @@ impl Edit<'_> {
     /// Requires: the store keeps history.
     pub(crate) fn undo(self) {
         self.store.is_revision_taken = false;
+        self.store.logs.roll_back();
         let Store { keys, history, .. } = self.store;
         let history = history.as_mut().expect("transactions require history");
         for _ in 0..self.changes {
@@ -630,7 +639,8 @@ impl Edit<'_> {
     /// Commits the edit and returns the store's revision, which is incremented if the edit
     /// [is changed](Edit::is_changed).
     pub(crate) fn finish(self) -> u64 {
-        let Store { revision, history, is_revision_taken, .. } = self.store;
+        let Store { revision, keys, logs, history, is_revision_taken, .. } = self.store;
+        logs.commit(*revision + 1, keys.quota_usage_mut());
         if (mem::take(is_revision_taken) || self.changes > 0) && !mutant::is(Mutant::RevisionReused)
         {
             *revision += 1;

@@ -36,7 +36,7 @@ use crate::store::{Edit, RevisionError, Store};
 mod log;
 mod reply_page;
 
-pub(crate) use log::{advanced_cursor, repeated_advance};
+pub(crate) use log::{CONVERTED_BATCHES_MAX, advanced_cursor, repeated_advance};
 use reply_page::ReplyPage;
 
 /// A transaction with this many operations costs about as much as a put, which spends no budget.
@@ -214,7 +214,7 @@ impl Transaction<'_> {
             } else if let Operation::DeleteUnlimited { start, end } = operation {
                 plan.unlimited_keys += store.keys.count(start, end);
             } else if let Operation::Log(operation) = operation {
-                plan.unlimited_keys += log::deleted_keys_max(&store.keys, &operation, self.now_ms);
+                plan.unlimited_keys += log::deleted_keys_max(store, &operation, self.now_ms);
             }
         }
         Ok(())

@@ -8,9 +8,6 @@ use crate::connect::{ConnectArgs, block_on, revision_arg};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs, notice};
 
-/// The prefix of the reader names of backup agents.
-pub const BACKUP_READERS: &str = "holdfast/backup/";
-
 const LONG_ABOUT: &str = "\
 Discards the MVCC history before a revision to free its space, and prints the oldest revision \
 that is still readable. If watches can start at an older one, it prints that too. The current \

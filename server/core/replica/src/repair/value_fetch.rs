@@ -248,6 +248,7 @@ fn revision_of(state: &State, wanted: &ValueRequest) -> Option<u64> {
     versions
         .find(|(_, item)| item.as_ref().is_some_and(is_stored_there))
         .map(|(revision, _)| revision)
+        .or_else(|| state.revision_of_log_value(wanted))
 }
 
 #[cfg(test)]

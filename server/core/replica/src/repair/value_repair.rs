@@ -5,6 +5,7 @@
 //! points to its old location. When the scrubber reports a corrupt slot (log file), all live values
 //! in that slot are read, so that lost values are repaired before a client needs them.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -27,6 +28,19 @@ struct Rewrite {
     start: usize,
 }
 
+/// Where the search for the values in corrupt log files continues: first the keys, then the logs.
+#[derive(Debug)]
+enum ScanPlace {
+    Key(Vec<u8>),
+    Log { name: Vec<u8>, id: u64, position: u64 },
+}
+
+impl Default for ScanPlace {
+    fn default() -> ScanPlace {
+        ScanPlace::Key(Vec::new())
+    }
+}
+
 /// Finds and rewrites corrupt values.
 #[derive(Debug, Default)]
 pub(crate) struct ValueRepair {
@@ -39,7 +53,7 @@ pub(crate) struct ValueRepair {
     /// The corrupt log files that the current scan covers. The scan examines every key to find the
     /// values stored in these files.
     scanned_slots: BTreeSet<u32>,
-    next_key: Vec<u8>,
+    next: ScanPlace,
     is_reading: bool,
 }
 
@@ -101,32 +115,51 @@ impl ValueRepair {
     }
 
     /// Returns the next batch of live values that are stored in corrupt log files. Each call
-    /// continues a scan over all keys.
+    /// continues a scan over all keys and logs.
     pub(crate) fn next_values(&mut self, state: &State) -> Vec<ValueRequest> {
         let mut wanted = Vec::new();
         if self.scanned_slots.is_empty() {
             self.scanned_slots = std::mem::take(&mut self.corrupt_slots);
-            self.next_key.clear();
+            self.next = ScanPlace::default();
         }
         if self.scanned_slots.iter().all(|slot| state.live_bytes(*slot) == 0) {
             self.scanned_slots.clear();
             return wanted;
         }
-        let mut bytes = 0;
-        for (scanned, (key, item)) in state.scan(&self.next_key, None).enumerate() {
-            if scanned == SCAN_KEYS_MAX || wanted.len() == READ_COUNT || bytes >= READ_BYTES {
-                self.next_key = key.to_vec();
-                self.is_reading = !wanted.is_empty();
-                return wanted;
+        let (mut scanned, mut bytes) = (0, 0);
+        // Takes a value, unless the step is complete.
+        let mut take = |value: Option<ValueRequest>| {
+            let has_room =
+                scanned < SCAN_KEYS_MAX && wanted.len() < READ_COUNT && bytes < READ_BYTES;
+            let value =
+                value.filter(|it| has_room && self.scanned_slots.contains(&it.location.slot()));
+            scanned += 1;
+            bytes += value.as_ref().map_or(0, |value| u64::from(value.value_bytes));
+            wanted.extend(value);
+            has_room
+        };
+        let next = match &self.next {
+            ScanPlace::Key(first) => {
+                let mut keys = state.scan(first, None);
+                let next = keys.find(|(key, item)| !take(item.value_request(&key.bytes())));
+                let logs = ScanPlace::Log { name: Vec::new(), id: 0, position: 0 };
+                Some(next.map_or(logs, |(key, _)| ScanPlace::Key(key.to_vec())))
             }
-            let is_in_slots =
-                |value: &ValueRequest| self.scanned_slots.contains(&value.location.slot());
-            if let Some(value) = item.value_request(&key.bytes()).filter(is_in_slots) {
-                bytes += u64::from(value.value_bytes);
-                wanted.push(value);
-            }
+            ScanPlace::Log { name, id, position } => state.stored_logs(name).find_map(|log| {
+                let first = match (log.name(), log.id()).cmp(&(name, *id)) {
+                    Ordering::Less => return None,
+                    Ordering::Equal => *position,
+                    Ordering::Greater => 0,
+                };
+                let position =
+                    log.values_from(first).find(|it| !take(it.request()))?.content.last.position;
+                Some(ScanPlace::Log { name: log.name().to_vec(), id: log.id(), position })
+            }),
+        };
+        match next {
+            Some(next) => self.next = next,
+            None => self.scanned_slots.clear(),
         }
-        self.scanned_slots.clear();
         self.is_reading = !wanted.is_empty();
         wanted
     }

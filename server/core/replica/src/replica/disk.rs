@@ -8,6 +8,7 @@ use raft::{Lane, LogIndex, WriteNumber};
 use state::Runs;
 
 use super::Replica;
+use crate::context::Requester;
 use crate::error::ReplicaError;
 use crate::freshness::TAIL_READ_ID;
 use crate::input::{Answer, Outbox};
@@ -56,7 +57,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Event::Values { id, results } => self.handle_values(id, results),
             Event::ValuesPlaced { id, location } => {
-                if self.run_writer.handle_placed(&mut context!(self), id, location) {
+                if self.run_writer.handle_placed(&mut context!(self), id, location)
+                    || self.packer.handle_placed(&mut context!(self), id, location)
+                {
                     return Ok(());
                 }
                 if self.repair.handle_placed(&mut context!(self), id, location) {
@@ -227,7 +230,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.run_writer.handle_read(&mut self.engine, read, results);
             }
             Purpose::Feed(reader, run) => self.deliver_feed(reader, run, results),
-            Purpose::Merge(read) => self.logs.handle_read(read, results),
+            Purpose::Merge(read) => self.logs.merges.handle_read(read, results),
+            Purpose::Pack(read) => self.packer.handle_read(&mut self.engine, read, results),
             Purpose::Repair => {
                 self.repair.scan_completed(results.iter().filter(|read| read.is_err()).count());
             }
@@ -240,8 +244,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     self.values.compare_arrived(location, value);
                 }
             }
-            Purpose::Peer(peer, link, id) => {
-                let value = results.pop().and_then(Result::ok);
+            Purpose::Peer(Requester { peer, link, id }, extent) => {
+                let value = match extent {
+                    Some(read) => read.finish(results.into_iter().flatten().collect()),
+                    None => results.pop().and_then(Result::ok),
+                };
                 let message = PeerMessage::Value { id, value };
                 self.out.send(peer, link, Lane::Bulk, message);
             }

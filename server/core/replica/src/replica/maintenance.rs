@@ -19,7 +19,9 @@ use crate::cleanable::{collect_garbage, prefault_cache};
 use crate::compactor::MemoryShortage;
 use crate::error::{Finding, ReplicaError};
 use crate::input::Outbox;
+use crate::logs::HoldConditions;
 use crate::members;
+use crate::space::is_short_of_space;
 use crate::timing::COMPACTION;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -115,11 +117,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.maintain_logs();
     }
 
-    /// Proposes the trims and merges of logs that are due.
+    /// Proposes the commands for logs that are due.
     fn maintain_logs(&mut self) {
         let (applied, timestamp_ms) = (self.applier.index(), self.clock.timestamp_ms());
-        let commands =
-            self.logs.take_due(&mut context!(self), &mut self.values, applied, timestamp_ms);
+        let conditions = HoldConditions {
+            scan: self.compactor.pinned_revision(self.now),
+            is_short: self.memory.is_any_member_full()
+                || is_short_of_space(&self.raft, &self.engine),
+        };
+        let (cx, values) = (&mut context!(self), &mut self.values);
+        let commands = self.logs.take_due(cx, values, (applied, timestamp_ms), conditions);
         if commands.is_empty() {
             return;
         }
@@ -165,7 +172,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing, writing
-    /// runs and garbage collection.
+    /// runs, packing and garbage collection.
     fn maintain_storage(&mut self) {
         let is_urgent = || {
             self.checkpointer.is_pressing(&self.engine)
@@ -188,6 +195,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.memory.limit_copies(&self.state, &mut self.checkpointer);
         self.run_writer.advance(&mut context!(self), &mut self.values);
         if !self.applier.is_replaying() {
+            self.packer.advance(&mut context!(self), &mut self.values);
             collect_garbage(&mut context!(self));
             prefault_cache(&mut context!(self));
         }

@@ -149,7 +149,7 @@ impl LocationChecker {
         Ok(())
     }
 
-    /// Checks the keys, and the part of the window that this node has.
+    /// Checks the keys, the logs, and the part of the window that this node has.
     fn check_items(&self, state: &State, reads_values: bool) -> Result<(), String> {
         let first = state.missing_history().map_or(state.feed().window_from(), |it| it.end);
         let changes = state.changes_after(first.saturating_sub(1).into()).into_iter().flatten();
@@ -161,6 +161,13 @@ impl LocationChecker {
                 self.check_slot("a value of the state", location.slot())?;
             }
             if reads_values && let Some(value) = item.value_request(&key.bytes()) {
+                self.read(&value)?;
+            }
+        }
+        let of_logs = state.stored_logs(b"").flat_map(|log| log.values_from(0));
+        for value in of_logs.filter_map(|value| value.request()) {
+            self.check_slot("a value of a log", value.location.slot())?;
+            if reads_values {
                 self.read(&value)?;
             }
         }

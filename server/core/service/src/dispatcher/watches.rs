@@ -413,6 +413,17 @@ impl<S: ReplySink> Dispatcher<S> {
         let state = service.replica.read_state();
         let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
+        // An append to an extent changes no key, so it is no event.
+        if let Some((read, after)) = cursor.log_read.as_ref().zip(cursor.watch.after)
+            && state
+                .log(&read.log)
+                .and_then(|log| state.stored_log(&read.log, log.id()))
+                .is_some_and(|log| log.last_revision() > after.revision)
+        {
+            drop(state);
+            self.resume_log_read(key);
+            return;
+        }
         let (watch, policy) = (cursor.next_read(), cursor.policy);
         let mut until = cursor.until.min(limit);
         if policy == WatchPolicy::Local && watch.after >= Some(limit.into()) {

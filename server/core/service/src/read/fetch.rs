@@ -135,7 +135,7 @@ impl Partial {
             Partial::Kv(query) => query.for_each_new_value(visit),
             Partial::Transaction(record) => record.for_each_value(visit),
             Partial::Log(it) => {
-                it.page.batches.iter_mut().for_each(|batch| visit(&mut batch.bytes));
+                it.values.iter_mut().for_each(|(_, value)| visit(value));
             }
         }
     }

@@ -61,26 +61,19 @@ impl View<'_> {
         let (id, beginning) = log.as_ref().map_or((0, 1), |log| (log.id(), log.beginning()));
         let start = self.start_of(&read, log.as_ref())?;
         let mut page = LogPage { id, start, next: start, more: false, batches: Vec::new() };
-        let mut size = Page::new(0);
-        for (log, batch) in
-            log.iter().flat_map(|log| log.batches_from(start).map(move |it| (log, it)))
-        {
-            let bytes = StoredBatch::OVERHEAD_BYTES + batch.item.value_bytes as usize;
-            if page.batches.len() >= STEP_COST_MAX || !size.try_add(bytes) {
+        let (mut size, mut values, mut batches) = (Page::new(0), Vec::new(), 0);
+        for value in log.iter().flat_map(|log| log.values_from(start)) {
+            let count = value.content.batches as usize;
+            let bytes = count * StoredBatch::OVERHEAD_BYTES + value.item.value_bytes as usize;
+            if batches >= STEP_COST_MAX || !size.try_add(bytes) {
                 page.more = true;
                 break;
             }
-            let bytes =
-                self.load(log.batch_key(batch.position).as_ref(), &batch.item, false, &mut size);
-            page.batches.push(StoredBatch {
-                position: batch.position,
-                time_ms: batch.time_ms(),
-                bytes,
-            });
-            page.next = batch.position + 1;
+            values.push((value.content, self.load(value.key(), &value.item, false, &mut size)));
+            (batches, page.next) = (batches + count, value.content.last.position + 1);
         }
-        budget.spend(page.batches.len() as u64);
-        if page.batches.is_empty() && read.wait {
+        budget.spend(batches as u64);
+        if values.is_empty() && read.wait {
             let keys =
                 log.map_or_else(|| log_tail_keys(&read.log, start), |it| it.tail_keys(start));
             let revision = self.state.revision();
@@ -88,7 +81,7 @@ impl View<'_> {
             return Ok(Step::Done(Reply::Waits(Box::new(LogWait { keys, revision, read }))));
         }
         let time_ms_min = if let LogStart::Time(time_ms) = read.start { time_ms } else { 0 };
-        let page = UnfinishedPage { log: read.log, page, time_ms_min, beginning };
+        let page = UnfinishedPage { log: read.log, page, values, time_ms_min, beginning };
         Ok(match size.into_missing(self.reader) {
             None => Step::Done(Reply::Result(page.finish()?)),
             Some(missing) => Step::NeedsValues(Fetch::new(Partial::Log(page), missing)),

@@ -4,8 +4,11 @@
 //! discarded. For deleted batches, the log's head shows whether that has happened. A trim within a
 //! batch only raises the floor, so the first batch of a page must be loaded and its spans checked.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use protocol::{Batch, Error, ErrorCode, LogPage, LogResponse, StoredBatch};
+use state::{BatchInfo, ValueContent};
 
 use crate::api::op_result::OpResult;
 
@@ -15,6 +18,8 @@ pub(super) struct UnfinishedPage {
     pub(super) log: Bytes,
     /// `start` is the lowest position that the reader wants.
     pub(super) page: LogPage,
+    /// The stored values, each of which holds one or more batches of the page.
+    pub(super) values: Vec<(ValueContent, Bytes)>,
     /// The earliest time that the reader wants.
     pub(super) time_ms_min: u64,
     /// The position from which the log retains all messages.
@@ -22,14 +27,22 @@ pub(super) struct UnfinishedPage {
 }
 
 impl UnfinishedPage {
-    /// Finds the first message that the reader wants.
+    /// Unpacks the batches, and finds the first message that the reader wants.
     ///
-    /// Requires: the batches are loaded.
+    /// Requires: the values are loaded.
     pub(super) fn finish(self) -> Result<OpResult, Error> {
-        let UnfinishedPage { log, mut page, time_ms_min, beginning } = self;
+        let UnfinishedPage { log, mut page, values, time_ms_min, beginning } = self;
+        let corrupt = |error: &dyn Display| Error::not_done(ErrorCode::Corrupt, error.to_string());
+        for (content, value) in values {
+            let take = |BatchInfo { position, time_ms, .. }, bytes| {
+                if position >= page.start && time_ms >= time_ms_min {
+                    page.batches.push(StoredBatch { position, time_ms, bytes });
+                }
+            };
+            content.unpack(&value, take).map_err(|error| corrupt(&error))?;
+        }
         if let Some(StoredBatch { position, time_ms, bytes }) = page.batches.first() {
-            let batch = Batch::open(bytes)
-                .map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
+            let batch = Batch::open(bytes).map_err(|error| corrupt(&error))?;
             let first =
                 batch.seek((*position, *time_ms), (page.start, time_ms_min)).unwrap_or(*position);
             if first < beginning {

@@ -226,7 +226,10 @@ impl WatchHub {
         let (state, handovers) = self.ranges.read(state);
         let ends = handovers.iter().map(|handover| handover.changes.end());
         let changes = state.change_slice(ends.fold(ranges.position, Ord::max), changes_max);
+        let appended = state.logs_appended_after(ranges.position.revision);
+        let appended: Vec<_> = appended.map(|log| (log.last_revision(), log.last_key())).collect();
         drop(state);
+        ranges.wake_log_readers(&appended, changes.revision());
         ranges.match_handovers(handovers);
         ranges.match_all(&changes);
         Matched {

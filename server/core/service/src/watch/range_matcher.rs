@@ -157,6 +157,21 @@ impl Matching<RangeMatcher> {
         }
     }
 
+    /// Wakes the reads that wait for logs. Each appended log is given by the revision and the key of
+    /// its newest batch, and `until` is the state's revision.
+    pub(super) fn wake_log_readers(&mut self, appended: &[(u64, impl AsRef<[u8]>)], until: u64) {
+        let (coverage, position, mut concerned) =
+            (self.matcher.coverage, self.position, Vec::new());
+        for (revision, key) in appended {
+            let is_concerned = |waiter: &Waiter| waiter.matched.revision < *revision;
+            self.matcher.waiters.take_containing(key.as_ref(), is_concerned, &mut concerned);
+        }
+        for waiter in concerned {
+            let matched = coverage.progress(position, &waiter);
+            self.wake(waiter, matched, WakeReason::Changed { until });
+        }
+    }
+
     /// After a compaction, reports progress to the clients that would resume from the older half of
     /// the history, because a later compaction could remove their position. Returns when the next
     /// report is due.

@@ -45,6 +45,8 @@ const CONSUMERS: u8 = 3;
 const PRODUCERS: u8 = 4;
 const UNNAMED_PRODUCERS: u8 = 5;
 const FINGERPRINTS: u8 = 6;
+/// The byte that follows the position in the key of a packed extent.
+const PACKED: u8 = 1;
 
 /// A key of a log. It is allocated only for a long name.
 pub(crate) type LogKey = SmallVec<u8, 128>;
@@ -120,6 +122,15 @@ impl<'a> LogKeys<'a> {
         joined(&[self.0, &[0, BATCHES], &position_digits(position)])
     }
 
+    /// Returns the key that precedes a packed extent on disk. It is never in the index.
+    pub(crate) fn packed(self, position: u64) -> LogKey {
+        joined(&[self.0, &[0, BATCHES], &position_digits(position), &[PACKED]])
+    }
+
+    pub(crate) fn batch_key_bytes(self) -> usize {
+        LOG_KEYS.len() + self.0.len() + 2 + SEQUENTIAL_DIGITS
+    }
+
     pub(crate) fn mark(self, position: u64) -> LogKey {
         joined(&[self.0, &[0, BATCHES], &position_digits(position), &[0]])
     }
@@ -173,6 +184,16 @@ impl<'a> LogKeys<'a> {
     pub(crate) fn tasks(self) -> [LogKey; 2] {
         [0, 1].map(|byte| joined(&[&[TASKS], self.0, &[byte]]))
     }
+}
+
+/// Decodes the key of a batch or a packed extent into its log, its last position, and whether it is
+/// packed.
+pub(crate) fn parse_value_key(key: &[u8]) -> Option<(LogKeys<'_>, u64, bool)> {
+    let unpacked = key.strip_suffix(&[PACKED]);
+    let (log, Part::Batch(position)) = LogKeys::parse(unpacked.unwrap_or(key))? else {
+        return None;
+    };
+    Some((log, position, unpacked.is_some()))
 }
 
 /// Decodes the key of a timer into its time and its log.

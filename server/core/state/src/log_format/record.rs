@@ -76,6 +76,10 @@ pub(crate) struct Head {
     pub(crate) is_marker: bool,
     /// Whether `deleted` is a position of an earlier log with this name.
     pub(crate) is_inherited: bool,
+    /// Whether the log has no batches in keys. Every log that is created at feature level 13 is.
+    pub(crate) is_converted: bool,
+    /// The offset after the batch at `deleted`, from which an empty log continues.
+    pub(crate) deleted_offset: u64,
     /// The time of the batch at `deleted`, or 0 if it is unknown.
     pub(crate) deleted_ms: u64,
     /// When the log's restore has finished, or 0. The age of older messages counts from this time.
@@ -97,7 +101,7 @@ pub(crate) struct Mark {
     pub(crate) first: u64,
     /// The cluster time of the append. It never decreases from one batch of a log to the next.
     pub(crate) time_ms: u64,
-    /// The number of messages up to the end of this batch, since the log was last empty.
+    /// The offset after this batch. Below feature level 13, it starts again in an empty log.
     pub(crate) messages_end: u64,
     /// The size of the batches up to the end of this one, since the log was last empty.
     pub(crate) bytes_end: u64,
@@ -150,6 +154,8 @@ impl Head {
     /// The size of a head that has only the fields of feature level 12.
     pub(crate) const BYTES: usize = 48;
     const BYTES_MAX: usize = 64;
+    /// The flags share their word with an offset, because a head must stay inline.
+    const FLAG_BITS: u32 = 8;
 
     /// Omits the last two fields if both are 0.
     pub(crate) fn encode(self) -> InlineValue {
@@ -157,7 +163,9 @@ impl Head {
         let LogRetention { age_ms, bytes } = self.retention;
         let flags = u64::from(self.is_restoring)
             | u64::from(self.is_marker) << 1
-            | u64::from(self.is_inherited) << 2;
+            | u64::from(self.is_inherited) << 2
+            | u64::from(self.is_converted) << 3
+            | self.deleted_offset << Head::FLAG_BITS;
         let words = [id, deleted, floor, age_ms, bytes, flags, deleted_ms, restored_ms];
         let length = if deleted_ms | restored_ms == 0 { Head::BYTES } else { Head::BYTES_MAX };
         InlineValue::inline_with_length(encode_words(&words), length)
@@ -168,7 +176,7 @@ impl Head {
         let [id, deleted, floor, age_ms, bytes, flags] = decode_words(value)?;
         let [deleted_ms, restored_ms] =
             if times.is_empty() { [0; 2] } else { decode_words(times)? };
-        (flags < 8 && i64::try_from(deleted).is_ok()).then_some(Head {
+        (flags & 0xF0 == 0 && i64::try_from(deleted).is_ok()).then_some(Head {
             id,
             deleted,
             floor,
@@ -176,6 +184,8 @@ impl Head {
             is_restoring: flags & 1 != 0,
             is_marker: flags & 2 != 0,
             is_inherited: flags & 4 != 0,
+            is_converted: flags & 8 != 0,
+            deleted_offset: flags >> Head::FLAG_BITS,
             deleted_ms,
             restored_ms,
         })

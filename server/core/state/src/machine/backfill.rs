@@ -9,6 +9,7 @@ use super::State;
 use crate::history::backfill::Backfill;
 use crate::history::page::{InvalidHistory, NextPage};
 use crate::keys::Keys;
+use crate::logs::Logs;
 use crate::store::RevisionError;
 
 impl State {
@@ -19,9 +20,9 @@ impl State {
         Some(history.kept_from()..history.held_from())
     }
 
-    /// Returns a copy-on-write clone of the key index.
-    pub(crate) fn clone_keys(&self) -> Keys {
-        self.store.keys.clone()
+    /// Returns copy-on-write clones of the key index and the table of logs.
+    pub(crate) fn clone_values(&self) -> (Keys, Logs) {
+        (self.store.keys.clone(), self.store.logs.clone())
     }
 
     /// Fails unless this node has the whole retained history.

@@ -384,7 +384,7 @@ impl State {
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        if let Some(position) = transaction::repeated_advance(&self.store.keys, operations) {
+        if let Some(position) = transaction::repeated_advance(&self.store, operations) {
             return Some(Outcome::Appended { revision: self.store.revision, position });
         }
         let outcome = self.transact(operations, Hint::NONE, meta, source, budget)?;

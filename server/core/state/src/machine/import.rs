@@ -33,7 +33,7 @@ pub(super) fn refusal(
     if !is_next {
         return Some(Outcome::Imported { is_applied: false });
     }
-    let keys = super::logs::count_application_keys(&store.keys);
+    let keys = super::logs::count_application_keys(store);
     (step == ImportStep::Begin && (keys > 0 || locks > 0))
         .then_some(Outcome::NotEmpty { keys, locks })
 }

@@ -1,35 +1,21 @@
-//! Finds logs, and the trims and merges that the leader must propose for them.
+//! Finds logs, and the commands that the leader must propose for them.
 
 use bytes::Bytes;
-use engine::ValueRequest;
-use protocol::{BatchError, merge_batches};
 
 use super::State;
 use crate::command::Command;
-use crate::keys::Keys;
-use crate::level::LOG_LEVEL;
-use crate::log_format::{
-    LOG_KEYS, LogKey, LogKeys, MARKERS, TASKS, TIMERS, first_name_key, parse_task, parse_timer,
-};
-use crate::log_view::{LogView, inline, log_horizon};
+use crate::level::{LOG_LEVEL, RELEASE_0_2_LEVEL};
+use crate::log_format::{LOG_KEYS, LogKey, LogKeys, MARKERS, TIMERS, first_name_key, parse_timer};
+use crate::log_view::{LogView, log_horizon};
 use crate::operation::{LogOpcode, OperationWriter, Operations};
 use crate::rbac::RESERVED_KEYS;
-use crate::transaction::advanced_cursor;
-use crate::value::ValueRef;
+use crate::store::Store;
+use crate::transaction::{CONVERTED_BATCHES_MAX, advanced_cursor};
 
-/// A group of small batches that waits to be merged.
-#[derive(Clone, Debug)]
-pub struct MergeTask {
-    log: Bytes,
-    /// The position of the group's last batch.
-    position: u64,
-    /// The mod revision of the task's key.
-    revision: u64,
-    /// The position and the time of each batch, with its value if that is inline.
-    batches: Vec<(u64, u64, Option<Bytes>)>,
-    /// The reads of the other values, in order.
-    pub wanted: Vec<ValueRequest>,
-}
+mod extents;
+mod merges;
+
+pub use merges::MergeTask;
 
 /// An advance of a producer's or a consumer's cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,8 +36,7 @@ impl State {
 
     /// Like [`State::log`], but also returns the marker of a log that does not exist.
     pub fn log_or_marker(&self, name: &[u8]) -> Option<LogView<'_>> {
-        let keys = &self.store.keys;
-        keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, LogKeys(name)))
+        self.store.keys.item(LOG_KEYS).and_then(|_| LogView::open(&self.store, LogKeys(name)))
     }
 
     /// Returns the highest position of any deleted log whose marker has been evicted, or 0.
@@ -65,12 +50,12 @@ impl State {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> impl Iterator<Item = LogView<'a>> + use<'a> {
-        existing_logs(&self.store.keys, start, end)
+        existing_logs(&self.store, start, end)
     }
 
     /// Describes the cursor advance with which a transaction starts, if its epoch is current.
     pub fn cursor_advance(&self, operations: Operations<'_>) -> Option<CursorAdvance> {
-        let (cursor, sequence) = advanced_cursor(&self.store.keys, operations)?;
+        let (cursor, sequence) = advanced_cursor(&self.store, operations)?;
         Some(CursorAdvance { epoch: cursor.epoch, sequence, next_sequence: cursor.sequence })
     }
 
@@ -97,18 +82,19 @@ impl State {
         )
     }
 
-    /// Iterates over all groups that wait to be merged, from the first log after `name` on.
-    pub fn merge_tasks(&self, name: &[u8]) -> impl Iterator<Item = MergeTask> {
-        let ([start, end], [_, middle]) = (bounds(TASKS), LogKeys(name).tasks());
-        let keys = &self.store.keys;
-        keys.range(&middle, Some(&end)).chain(keys.range(&start, Some(&middle))).filter_map(
-            |(key, item)| {
-                let key = key.bytes();
-                let ((log, position), start) = (parse_task(&key)?, inline(item).try_into().ok()?);
-                let group = u64::from_le_bytes(start)..=position;
-                Some(MergeTask::new(&self.changeable_log(log)?, group, item.mod_revision))
-            },
-        )
+    /// Returns the command that a log needs at the time `now_ms`, apart from retention and releases,
+    /// and about how many batches it processes. It converts batches that are keys, or forgets idle
+    /// producers without a name.
+    pub fn log_upkeep(&self, log: &LogView<'_>, now_ms: u64) -> Option<(Command, usize)> {
+        let (opcode, batches) = if self.level < RELEASE_0_2_LEVEL {
+            return None;
+        } else if !log.head.is_converted {
+            let batches = usize::try_from(log.count_batch_keys_from(0)).unwrap_or(usize::MAX);
+            (LogOpcode::Convert, batches.min(CONVERTED_BATCHES_MAX))
+        } else {
+            log.has_expired_producer(now_ms).then_some((LogOpcode::Expire, 0))?
+        };
+        Some((command(opcode, &log.log().head(), &[], [0; 3]), batches))
     }
 
     /// An earlier release restores the keys of logs as ordinary keys, so they can exist at a feature
@@ -118,77 +104,31 @@ impl State {
     }
 }
 
-impl MergeTask {
-    fn new(view: &LogView<'_>, group: std::ops::RangeInclusive<u64>, revision: u64) -> MergeTask {
-        let (mut batches, mut wanted) = (Vec::new(), Vec::new());
-        for batch in view.batches_from(*group.start()).take_while(|it| group.contains(&it.position))
-        {
-            wanted.extend(batch.item.value_request(view.batch_key(batch.position).as_ref()));
-            let value = match batch.item.value {
-                ValueRef::Inline(value) => Some(Bytes::copy_from_slice(value)),
-                ValueRef::At(_) => None,
-            };
-            batches.push((batch.position, batch.time_ms(), value));
-        }
-        MergeTask {
-            log: Bytes::copy_from_slice(view.name()),
-            position: *group.end(),
-            revision,
-            batches,
-            wanted,
-        }
-    }
-
-    /// Returns the log's name.
-    pub fn log(&self) -> &Bytes {
-        &self.log
-    }
-
-    /// Returns the command that merges the group, given the values of the reads that were `wanted`.
-    pub fn merge(&self, values: &[Bytes]) -> Result<Command, BatchError> {
-        let [(start, ..), _, ..] = self.batches[..] else { return Ok(self.skip()) };
-        let mut values = values.iter();
-        let batches = self.batches.iter().map(|(position, time_ms, inline)| {
-            Some((*position, *time_ms, &inline.as_ref().or_else(|| values.next())?[..]))
-        });
-        let batches: Vec<_> = batches.collect::<Option<_>>().ok_or(BatchError::Messages)?;
-        Ok(self.command(&merge_batches(&batches)?, start))
-    }
-
-    /// Returns the command that ends the task, and leaves the group as it is.
-    pub fn skip(&self) -> Command {
-        self.command(&[], 0)
-    }
-
-    fn command(&self, value: &[u8], start: u64) -> Command {
-        let key = LogKeys(&self.log).batch(self.position);
-        command(LogOpcode::Merge, &key, value, [start, self.revision, 0])
-    }
-}
-
 /// Counts the keys that an import or a restore would mix with its own: those of applications, and
 /// those of logs unless only markers are left.
-pub(super) fn count_application_keys(keys: &Keys) -> u64 {
+pub(super) fn count_application_keys(store: &Store) -> u64 {
+    let keys = &store.keys;
     let [start, end] = bounds(MARKERS);
     let has_only_markers = keys.item(LOG_KEYS).is_some()
         && keys.count(&start, Some(&end)) > 0
-        && existing_logs(keys, &[], None).next().is_none();
+        && existing_logs(store, &[], None).next().is_none();
     keys.count(b"", Some(if has_only_markers { LOG_KEYS } else { RESERVED_KEYS }))
 }
 
 fn existing_logs<'a>(
-    keys: &'a Keys,
+    store: &'a Store,
     start: &[u8],
     end: Option<&[u8]>,
 ) -> impl Iterator<Item = LogView<'a>> + use<'a> {
     let (mut start, end) = (first_name_key(start), first_name_key(end.unwrap_or(&[0xff])));
+    let keys = &store.keys;
     let has_root = keys.item(LOG_KEYS).is_some();
     let views = std::iter::from_fn(move || {
         let (key, _) = keys.range(&start, Some(&end)).next().filter(|_| has_root)?;
         let key = key.bytes();
         let (log, _) = LogKeys::split(key.strip_prefix(LOG_KEYS)?)?;
         [_, start] = log.all();
-        LogView::open(keys, log)
+        LogView::open(store, log)
     });
     views.filter(LogView::exists)
 }

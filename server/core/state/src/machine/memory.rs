@@ -10,7 +10,7 @@ use crate::history::History;
 /// The estimated heap usage of a [`State`], in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryUsage {
-    /// The key index, the inline values and the expiry index.
+    /// The key index, the inline values, the expiry index and the extents of logs.
     pub keys: u64,
     /// The change list and the tombstones, with the keys and inline values that only they retain.
     pub history: u64,
@@ -30,7 +30,7 @@ impl State {
     pub fn memory_bytes(&self) -> MemoryUsage {
         let released = self.paused_release.as_ref().map_or(0, |paused| paused.1.memory_bytes());
         MemoryUsage {
-            keys: self.store.keys.memory_bytes(),
+            keys: self.store.keys.memory_bytes() + self.store.logs.memory_bytes(),
             history: self.store.history.as_ref().map_or(0, History::memory_bytes),
             other: self.sessions.memory_bytes()
                 + self.locks.memory_bytes().max(released)

@@ -18,10 +18,12 @@ use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
 use crate::keys::Keys;
 use crate::lease::Leases;
-use crate::log_format::{Cursor, Head, Mark, Part, SavedFingerprint};
+use crate::log_format::{Cursor, Head, LogKeys, Mark, Part, SavedFingerprint};
+use crate::log_view::inline;
 use crate::operation::{LogOpcode, LogOperation, Operation, Operations, prefix_of};
 use crate::quota::{Amount, QuotaUse, decode_quota};
 use crate::rbac::Record;
+use crate::store::Store;
 use crate::transaction::sequential_key;
 
 mod forecast;
@@ -72,7 +74,8 @@ impl State {
     /// Loads the definitions of the quotas if they may have changed, and counts up to `keys_max`
     /// keys of those whose usage is incomplete. Returns whether it loaded the definitions.
     pub fn count_quotas(&mut self, keys_max: u64) -> bool {
-        let (version, keys) = (self.store.access_control_version(), &mut self.store.keys);
+        let version = self.store.access_control_version();
+        let Store { keys, logs, .. } = &mut self.store;
         let is_stale = keys.quota_usage().version() != Some(version);
         if is_stale {
             let KeyRange { start, end } = KeyRange::prefix(Record::quotas());
@@ -82,7 +85,10 @@ impl State {
             let quotas = quotas.collect();
             keys.quota_usage_mut().define(quotas, version);
         }
-        keys.count_quota_usage(keys_max);
+        keys.count_quota_usage(keys_max, |key, item| {
+            let Some((log, Part::Head)) = LogKeys::parse(key) else { return Amount::ZERO };
+            Head::decode(inline(item)).map_or(Amount::ZERO, |head| logs.charged(log, head.id))
+        });
         is_stale
     }
 
@@ -353,7 +359,9 @@ impl Pass<'_> {
             | LogOpcode::Delete
             | LogOpcode::FinishRestore
             | LogOpcode::Expire
-            | LogOpcode::Merge => return,
+            | LogOpcode::Merge
+            | LogOpcode::Convert
+            | LogOpcode::Release => return,
         }
         let head = log.head();
         if self.keys.item(&head).is_none() {

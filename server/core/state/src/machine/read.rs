@@ -453,7 +453,11 @@ impl State {
     /// Returns about how many bytes a snapshot of only the current keys and values takes. The
     /// result includes a header, so it is never 0.
     pub fn current_bytes(&self) -> u64 {
-        HEADER_BYTES_MIN as u64 + self.store.keys.encoded_bytes() + self.store.keys.located_bytes()
+        let (keys, logs) = (&self.store.keys, &self.store.logs.totals);
+        HEADER_BYTES_MIN as u64
+            + keys.encoded_bytes()
+            + keys.located_bytes()
+            + logs.snapshot_bytes()
     }
 
     /// Returns the marker of an unfinished restore or import.

@@ -151,7 +151,7 @@ impl State {
 
     /// Returns the bytes that current values occupy in one log slot (log file) of this node.
     pub fn live_bytes(&self, slot: u32) -> u64 {
-        self.store.keys.live().of(slot)
+        self.store.keys.live().of(slot) + self.store.logs.totals.live.of(slot)
     }
 
     /// Returns the bytes that values of old revisions occupy in one log slot (log file) of this
@@ -174,6 +174,7 @@ impl State {
         checksum: u32,
     ) -> bool {
         self.store.keys.is_stored_at(key.0, key.1, location, checksum)
+            || self.store.logs.is_stored_at(key.0, location, checksum)
     }
 
     /// Records that the key's current value has moved to `to`, provided that it is still at `from`.

@@ -42,7 +42,7 @@ impl State {
         // Count only application keys. The reserved keys, which store users and roles, are ignored,
         // because the client that imports the data may need a user account first.
         let keys =
-            super::logs::count_application_keys(&self.store.keys) + tree::count_znodes(&self.store);
+            super::logs::count_application_keys(&self.store) + tree::count_znodes(&self.store);
         let locks = self.locks.table.len();
         if keys > 0 || locks > 0 {
             return Outcome::NotEmpty { keys, locks };

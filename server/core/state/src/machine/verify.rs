@@ -27,6 +27,7 @@ enum Table {
     Sessions,
     Leases,
     Locks,
+    Logs,
 }
 
 /// The progress of the memory self-check, and whether the state has been marked as corrupt.
@@ -47,7 +48,7 @@ impl State {
     /// Recomputes [`State::hash`] from all items. A different result indicates memory corruption or
     /// a bug.
     pub fn recompute_hash(&self) -> u128 {
-        let keys = self.store.keys.recompute_sum();
+        let keys = self.store.keys.recompute_sum().wrapping_add(self.store.logs.recompute_sum());
         let sum = keys.wrapping_add(self.sessions.recompute_sum());
         let sum = sum.wrapping_add(self.sessions.leases.recompute_sum());
         sum.wrapping_add(self.locks.recompute_sum()).wrapping_add(self.hash_scalars())
@@ -75,10 +76,11 @@ impl State {
         ReservedKeys(self.store.keys.view())
     }
 
-    /// Returns the contribution of keys, sessions and locks to the state hash.
+    /// Returns the contribution of keys, logs, sessions and locks to the state hash.
     pub(super) fn hash_items(&self) -> u128 {
         let sessions = self.sessions.sum().wrapping_add(self.sessions.leases.sum());
-        self.store.keys.sum().wrapping_add(sessions).wrapping_add(self.locks.sum())
+        let store = self.store.keys.sum().wrapping_add(self.store.logs.sum());
+        store.wrapping_add(sessions).wrapping_add(self.locks.sum())
     }
 
     fn hash_scalars(&self) -> u128 {
@@ -92,6 +94,8 @@ impl State {
         // The floors are equal below `FEED_LEVEL`, where the hash must match earlier releases'.
         let has_feed = history.feed_from() != history.kept_from();
         let scalars = if has_feed { scalars.words([history.feed_from(), 0]) } else { scalars };
+        let forgotten = self.store.logs.forgotten_revision;
+        let scalars = if forgotten > 0 { scalars.words([forgotten, 0, 0]) } else { scalars };
         scalars.finish().wrapping_add(self.consumers.sum()).wrapping_add(self.metadata.sum())
     }
 
@@ -104,7 +108,8 @@ impl State {
             Table::Keys => (self.store.keys.check(items_max), Table::Sessions),
             Table::Sessions => (self.sessions.check(items_max), Table::Leases),
             Table::Leases => (self.sessions.leases.check(items_max), Table::Locks),
-            Table::Locks => (self.locks.check(items_max), Table::Keys),
+            Table::Locks => (self.locks.check(items_max), Table::Logs),
+            Table::Logs => (self.store.logs.check(items_max), Table::Keys),
         };
         if checked != CheckStatus::Sound {
             return checked;

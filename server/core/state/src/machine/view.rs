@@ -51,7 +51,7 @@ impl State {
         let State { store, consumers, metadata, sessions, locks, .. } = self;
         let mut header = self.header(self.hash());
         let plain_bytes = self.plain_bytes(&header);
-        header.state_bytes = plain_bytes + store.keys.located_bytes();
+        header.state_bytes = plain_bytes + header.keys_located_bytes;
         let history_bytes = held_from.and_then(|revision| self.omit_before(revision, &mut header));
         let history_bytes = history_bytes.unwrap_or(self.history_bytes_max());
         let bytes_max = self.checkpoint_bytes_max(&header, plain_bytes + history_bytes);
@@ -162,11 +162,16 @@ impl State {
         let metadata =
             self.metadata.iter().map(|(_, value)| records::METADATA_HEADER_BYTES + value.len());
         let others = others + metadata.sum::<usize>() as u64;
-        header.bytes() as u64 + others + self.store.keys.encoded_bytes()
+        header.bytes() as u64
+            + others
+            + self.store.keys.encoded_bytes()
+            + self.store.logs.totals.encoded_bytes
     }
 
     fn header(&self, hash: u128) -> Header {
         let history = self.store.history.as_ref();
+        let logs = &self.store.logs;
+        let keys_located_bytes = self.store.keys.located_bytes() + logs.totals.located_bytes;
         Header {
             level: self.level,
             applied_index: self.applied_index - u64::from(mutant::is(Mutant::IndexApart)),
@@ -181,11 +186,11 @@ impl State {
                 leases: self.sessions.leases.table.len(),
                 locks: self.locks.table.len(),
                 keys: self.store.keys.len(),
+                logs: logs.totals.records,
                 changes: history.map_or(0, History::len),
                 runs: self.runs.len(),
             },
-            located_bytes: self.store.keys.located_bytes()
-                + history.map_or(0, History::located_bytes),
+            located_bytes: keys_located_bytes + history.map_or(0, History::located_bytes),
             hash,
             hidden_below: self.store.hidden_below,
             history_bounds: history.map(|history| HistoryBounds {
@@ -196,7 +201,8 @@ impl State {
             }),
             state_bytes: 0,
             history_bytes: 0,
-            keys_located_bytes: self.store.keys.located_bytes(),
+            keys_located_bytes,
+            forgotten_log_revision: logs.forgotten_revision,
             newest_meta: history
                 .filter(|history| history.has_revisions(self.store.revision))
                 .map_or_else(RevisionMeta::default, History::newest_meta),

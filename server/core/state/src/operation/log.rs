@@ -59,11 +59,16 @@ pub enum LogOpcode {
     Limit = 15,
     /// Starts a new epoch of a consumer. Argument: the position of a new one.
     OpenAt = 16,
+    /// Moves the oldest batches that are keys into extents.
+    Convert = 17,
+    /// Drops trimmed extents. Arguments: the log's ID, and the last position to drop, or the highest
+    /// number to drop a deleted log too.
+    Release = 18,
 }
 
 impl LogOpcode {
     /// All opcodes, indexed by discriminant, each with its name and its number of arguments.
-    const ALL: [(LogOpcode, &'static str, usize); 17] = [
+    const ALL: [(LogOpcode, &'static str, usize); 19] = [
         (LogOpcode::Append, "log append", 2),
         (LogOpcode::Open, "log open", 0),
         (LogOpcode::Advance, "log advance", 3),
@@ -81,6 +86,8 @@ impl LogOpcode {
         (LogOpcode::SaveFingerprint, "log save fingerprint", 2),
         (LogOpcode::Limit, "log limit", 3),
         (LogOpcode::OpenAt, "log open at", 1),
+        (LogOpcode::Convert, "log convert", 0),
+        (LogOpcode::Release, "log release", 2),
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<LogOpcode> {
@@ -90,6 +97,14 @@ impl LogOpcode {
     /// Returns the opcode's name in a dump of the log.
     pub fn name(self) -> &'static str {
         LogOpcode::ALL.get(self as usize).map_or("", |(_, name, _)| name)
+    }
+
+    /// Returns whether only the leader starts a transaction with this operation.
+    pub(crate) fn is_upkeep(self) -> bool {
+        matches!(
+            self,
+            LogOpcode::Expire | LogOpcode::Merge | LogOpcode::Convert | LogOpcode::Release
+        )
     }
 
     fn argument_count(self) -> usize {
@@ -152,7 +167,9 @@ impl<'a> LogOperation<'a> {
             | LogOpcode::Delete
             | LogOpcode::BeginRestore
             | LogOpcode::FinishRestore
-            | LogOpcode::Expire => is_empty && part == Part::Head,
+            | LogOpcode::Expire
+            | LogOpcode::Convert
+            | LogOpcode::Release => is_empty && part == Part::Head,
         };
         let mut unused = self.arguments.iter().skip(self.opcode.argument_count());
         is_complete && self.value.len() <= VALUE_BYTES_MAX && unused.all(|it| *it == 0)

@@ -4,10 +4,10 @@
 //! meanwhile, and update the usage only if the count has passed their key.
 //!
 //! Invariant: `used` is the sum over the scope's stored items below `uncounted_from`, including the
-//! unpurged ones.
+//! unpurged ones. The head of a log also stands for its extents and its producers without a name.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use protocol::{Quota, QuotaStatus};
@@ -122,6 +122,13 @@ impl QuotaUsage {
         }
     }
 
+    /// Records a change of what `key` stands for outside the index.
+    pub(crate) fn add<K: Deref<Target = [u8]>>(&mut self, key: impl FnOnce() -> K, change: Amount) {
+        if self.table.is_some() {
+            self.record(&key(), change);
+        }
+    }
+
     #[inline(never)]
     fn record(&mut self, key: &[u8], change: Amount) {
         let Some(table) = self.table.as_ref().filter(|_| change != Amount::ZERO) else { return };
@@ -154,10 +161,11 @@ impl QuotaUsage {
     }
 
     /// Continues the incomplete counts, and visits at most `keys_max` keys. `stored` iterates over
-    /// the stored items in a range.
+    /// the stored items in a range, and `extra` returns what a key stands for outside the index.
     pub(crate) fn count<'a, I: Iterator<Item = KeyEntry<'a>>>(
         &mut self,
         stored: impl Fn(&[u8], &[u8]) -> I,
+        extra: impl Fn(&[u8], &Item) -> Amount,
         mut keys_max: u64,
     ) {
         let definitions = self.table.iter().flat_map(|table| &table.definitions);
@@ -169,7 +177,9 @@ impl QuotaUsage {
                         counter.uncounted_from = Some(key.to_vec());
                         return;
                     }
-                    counter.used = counter.used + Amount::of_item(&key.bytes(), item);
+                    let key = &*key.bytes();
+                    let extra = item.map_or(Amount::ZERO, |item| extra(key, item));
+                    counter.used = counter.used + Amount::of_item(key, item) + extra;
                     keys_max -= 1;
                 }
             }

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 
 use crate::history::RevisionMeta;
 use crate::item::Item;
+use crate::logs::LogsRecord;
 use crate::record_size::located_bytes;
 use crate::snapshot::records::{Framing, Kind, encode_item, encode_newest, encode_revision_meta};
+use crate::value::{Stored, ValueRef};
 
 /// The progress of a snapshot download since the last call of [`ReceivedPrefix::take`].
 #[derive(Debug, Default)]
@@ -41,8 +43,21 @@ impl ReceivedPrefix {
         let encode = if item.lacks_value() { encode_newest } else { encode_item };
         framing.put(kind, &mut self.bytes, |out| encode(key, item, out));
         self.upto += (self.bytes.len() - before) as u64;
-        if let Some(location) = item.location() {
-            self.upto += located_bytes(item.value.bytes());
+        self.add_value(&item.value);
+    }
+
+    /// Appends a record of a log, whose large values have been written to this node's log.
+    pub(super) fn add_log_record(&mut self, framing: Framing, record: &LogsRecord) {
+        let before = self.bytes.len();
+        framing.put(record.kind(), &mut self.bytes, |out| record.encode(out));
+        self.upto += (self.bytes.len() - before) as u64;
+        record.values().for_each(|value| self.add_value(value));
+    }
+
+    /// Counts the bytes of a value whose record has only its location.
+    fn add_value(&mut self, value: &Stored) {
+        if let ValueRef::At(location) = value.to_ref() {
+            self.upto += located_bytes(value.bytes());
             self.slots.insert(location.slot());
         }
     }

@@ -9,6 +9,8 @@ use engine::Location;
 use super::{InputKind, Restorer};
 use crate::item::Item;
 use crate::keys::Keys;
+use crate::log_format::LogKeys;
+use crate::logs::{Extent, Logs};
 use crate::machine::State;
 use crate::snapshot::records::Problem;
 
@@ -16,9 +18,10 @@ use crate::snapshot::records::Problem;
 pub(super) const NOT_REUSABLE: Problem =
     "its value is omitted, but this node does not have that version";
 
-/// A copy-on-write copy of a node's keys, whose large values a snapshot may omit.
+/// A copy-on-write copy of a node's keys and logs, whose large values a snapshot may omit.
 pub struct ReusableValues {
     keys: Keys,
+    logs: Logs,
     revision: u64,
 }
 
@@ -27,12 +30,22 @@ impl ReusableValues {
     /// must keep their log files allocated.
     pub fn of(state: &State) -> Option<ReusableValues> {
         let is_usable = !state.is_within_entry() && !state.is_quarantined();
-        is_usable.then(|| ReusableValues { keys: state.clone_keys(), revision: state.revision() })
+        is_usable.then(|| {
+            let (keys, logs) = state.clone_values();
+            // The sender omits an extent only in the form that all nodes eventually have.
+            ReusableValues { revision: state.revision().min(logs.packed_upto()), keys, logs }
+        })
     }
 
     /// The revision up to which a snapshot may omit values.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Returns this node's copy of an extent, if it has the same form.
+    pub(super) fn extent(&self, log: LogKeys<'_>, id: u64, wanted: &Extent) -> Option<Extent> {
+        let (_, own) = self.logs.get(log, id)?.extent_from(wanted.last())?;
+        own.is_same(wanted).then(|| own.clone())
     }
 
     /// Returns the local location of the value of `item`, if the same change wrote both.

@@ -9,12 +9,15 @@ use std::collections::VecDeque;
 
 use engine::tree::Key;
 use engine::{Location, ValueBatch, value_footprint};
+use smallvec::SmallVec;
 
 use super::items::DecodedItem;
 use super::received::ReceivedPrefix;
 use super::reuse::{NOT_REUSABLE, ReusableValues};
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item};
+use crate::log_format::LogKeys;
+use crate::logs::{LogValue, LogsRecord};
 use crate::snapshot::records::{Framing, Kind, Problem};
 use crate::value::ValueRef;
 
@@ -48,15 +51,16 @@ pub(super) struct ValueBatcher {
 /// been written to the log.
 pub(super) enum Ready {
     Item(Kind, Key, Item),
+    Log(LogsRecord),
     /// The time and user of the changes that follow.
     RevisionMeta(RevisionMeta),
 }
 
 struct Waiting {
     ready: Ready,
-    /// Where the record's value is buffered, as a batch number and an offset in that batch. `None`
-    /// if the value is inline or has already been written to the log.
-    value: Option<(u64, usize)>,
+    /// Where the record's values that have no location yet are buffered, each as a batch number and
+    /// an offset in that batch.
+    values: SmallVec<(u64, usize), 1>,
 }
 
 impl Ready {
@@ -67,6 +71,7 @@ impl Ready {
                 let value_bytes = item.value.bytes() as usize;
                 key.as_slice().len() + if value_bytes > INLINE_BYTES_MAX { 0 } else { value_bytes }
             }
+            Ready::Log(record) => record.memory_bytes(),
             Ready::RevisionMeta(_) => 0,
         };
         size_of::<Waiting>() + heap_bytes
@@ -115,13 +120,25 @@ impl ValueBatcher {
         }
         let checksum = item.value.checksum();
         let is_long = value.len() > INLINE_BYTES_MAX;
-        let value = is_long.then(|| self.add_value(key, value, checksum));
-        self.queue(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
+        let values = is_long.then(|| self.add_value(key, value, checksum)).into_iter().collect();
+        self.queue(Waiting { ready: Ready::Item(kind, Key::new(key), item), values });
         Ok(())
     }
 
+    /// Queues a record of `log`. `large` are the values that its extent has no location for.
+    pub(super) fn add_log_record(&mut self, log: LogKeys<'_>, record: LogsRecord, large: &[&[u8]]) {
+        let mut values = SmallVec::new();
+        if let LogsRecord::Extent(extent) = &record {
+            let is_large = |it: &LogValue<'_>| it.item.value_bytes as usize > INLINE_BYTES_MAX;
+            for (value, bytes) in extent.values_from(log, 0).filter(is_large).zip(large) {
+                values.push(self.add_value(value.key(), bytes, value.item.checksum));
+            }
+        }
+        self.queue(Waiting { ready: Ready::Log(record), values });
+    }
+
     pub(super) fn add_revision_meta(&mut self, meta: RevisionMeta) {
-        self.queue(Waiting { ready: Ready::RevisionMeta(meta), value: None });
+        self.queue(Waiting { ready: Ready::RevisionMeta(meta), values: SmallVec::new() });
     }
 
     fn queue(&mut self, waiting: Waiting) {
@@ -155,13 +172,19 @@ impl ValueBatcher {
 
     /// Assigns locations to the values of the oldest pending batch, which was written at `place`.
     pub(super) fn set_batch_location(&mut self, place: Location) {
-        for waiting in &mut self.waiting {
-            if let Some((number, start)) = waiting.value
-                && number == self.placed
-                && let Ready::Item(_, _, item) = &mut waiting.ready
-            {
-                item.value.set_storage(ValueRef::At(place.plus(start)));
-                waiting.value = None;
+        for Waiting { ready, values } in &mut self.waiting {
+            let placed = values.partition_point(|(number, _)| *number == self.placed);
+            let mut locations =
+                values.drain(..placed).map(|(_, start)| ValueRef::At(place.plus(start)));
+            match ready {
+                Ready::Item(_, _, item) => locations.for_each(|at| item.value.set_storage(at)),
+                Ready::Log(record) if placed > 0 => {
+                    record
+                        .missing_values()
+                        .zip(&mut locations)
+                        .for_each(|(it, at)| it.set_storage(at));
+                }
+                Ready::Log(_) | Ready::RevisionMeta(_) => {}
             }
         }
         self.placed += 1;
@@ -169,12 +192,13 @@ impl ValueBatcher {
 
     /// Dequeues the next record, unless its value has not been written to the log yet.
     pub(super) fn next(&mut self, framing: Framing) -> Option<Ready> {
-        let waiting = self.waiting.pop_front_if(|waiting| waiting.value.is_none())?;
+        let waiting = self.waiting.pop_front_if(|waiting| waiting.values.is_empty())?;
         self.waiting_bytes -= waiting.ready.queued_bytes();
         match &waiting.ready {
             Ready::Item(kind, key, item) => {
                 self.received.add_item(framing, *kind, key.as_slice(), item);
             }
+            Ready::Log(record) => self.received.add_log_record(framing, record),
             Ready::RevisionMeta(meta) => self.received.add_revision_meta(framing, *meta),
         }
         Some(waiting.ready)

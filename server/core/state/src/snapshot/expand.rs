@@ -9,7 +9,9 @@ use super::packed;
 use super::records::{
     Counts, Framing, Header, Kind, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED, VALUE_NEWEST,
 };
-use crate::record_size::ITEM_HEADER_BYTES;
+use crate::log_format::LogKeys;
+use crate::logs::{Extent, LargeValues, Log, LogValue, Received};
+use crate::record_size::{ITEM_HEADER_BYTES, PREFIX_BYTES};
 use engine::bytes_reader::Cursor;
 
 /// A piece of a snapshot for a peer: bytes from the checkpoint, or a value to read from the log.
@@ -19,11 +21,11 @@ pub enum Piece {
     Bytes(Vec<u8>),
     /// A value that the caller must read from the log and send.
     Value(ValueRequest),
-    /// A key whose value the peer already has. The record must not be split between chunks.
+    /// A key or an extent whose values the peer already has. The record must not be split between chunks.
     Reused {
-        /// The key's record, without the value.
+        /// The record, without the values.
         record: Vec<u8>,
-        /// The length of the omitted value, which still counts in the snapshot's offsets.
+        /// The number of omitted bytes, which still count in the snapshot's offsets.
         value_bytes: u32,
     },
 }
@@ -59,6 +61,8 @@ struct Output {
     /// of it.
     resume_offset: u64,
     reuse_upto: u64,
+    /// The name of the log whose records are being expanded.
+    log: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -186,12 +190,19 @@ impl Output {
         if extent.kind.is_item() {
             return self.put_item(record, extent, pieces);
         }
+        let body = record.get(extent.prefix_bytes..)?;
+        if extent.kind == Kind::Extent {
+            return self.put_extent(body, pieces);
+        }
+        if extent.kind == Kind::Log {
+            self.log = Log::decode(body).ok()?.name().to_vec();
+        }
         if !extent.kind.is_block() {
             self.put(record, pieces);
             return Some(());
         }
         let (mut plain, mut left) = (Vec::new(), Counts::default());
-        packed::unpack(extent.kind, record.get(extent.prefix_bytes..)?, &mut plain).ok()?;
+        packed::unpack(extent.kind, body, &mut plain).ok()?;
         *(if extent.kind == Kind::KeyBlock { &mut left.keys } else { &mut left.changes }) =
             extent.count;
         let mut rest = plain.as_slice();
@@ -245,6 +256,35 @@ impl Output {
         let location = Location::from_u64(Cursor::new(location).u64()?)?;
         let value = ValueRequest { location, key, value_bytes, checksum };
         pieces.extend([Piece::Bytes(record), Piece::Value(value)]);
+        Some(())
+    }
+
+    fn put_extent(&mut self, record: &[u8], pieces: &mut Vec<Piece>) -> Option<()> {
+        let Ok(Received::Extent(extent, _)) = Extent::decode(record, LargeValues::Located) else {
+            return None;
+        };
+        let (whole, mut bytes) = (extent.snapshot_bytes(), Vec::new());
+        if extent.is_reusable_at(self.reuse_upto) && self.offset >= self.resume_offset {
+            Framing::Packed.put(Kind::Extent, &mut bytes, |out| extent.encode_reused(out));
+            self.offset += (PREFIX_BYTES + whole) as u64;
+            let value_bytes = u32::try_from(PREFIX_BYTES + whole - bytes.len()).ok()?;
+            pieces.push(Piece::Reused { record: bytes, value_bytes });
+            return Some(());
+        }
+        let prefix = [Kind::Extent as u32, u32::try_from(whole).ok()?];
+        bytes.extend(prefix.map(u32::to_le_bytes).as_flattened());
+        let values = extent.values_from(LogKeys(&self.log), 0);
+        let mut requests =
+            values.filter_map(|it| LogValue::request(&it)).collect::<Vec<_>>().into_iter();
+        extent.encode_with(&mut bytes, |_, out| {
+            self.put(&std::mem::take(out), pieces);
+            let value = requests.next().expect("each location has a request");
+            self.offset += u64::from(value.value_bytes);
+            pieces.push(Piece::Value(value));
+        });
+        if !bytes.is_empty() {
+            self.put(&bytes, pieces);
+        }
         Some(())
     }
 

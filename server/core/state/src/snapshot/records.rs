@@ -11,7 +11,9 @@ use mutant::Mutant;
 use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use crate::history::RevisionMeta;
 use crate::item::Item;
-use crate::level::{FEED_LEVEL, LEASE_LEVEL, RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL};
+use crate::level::{
+    FEED_LEVEL, LEASE_LEVEL, RELEASE_0_2_LEVEL, RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL,
+};
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
 pub(crate) use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG};
@@ -22,9 +24,10 @@ use crate::session::Session;
 use crate::value::ValueRef;
 use engine::bytes_reader::{Cursor, length_u32};
 
-/// The newest snapshot format version, which is written from [`RETENTION_SNAPSHOT_LEVEL`] on. It
-/// has the layout of version 6.
-pub const SNAPSHOT_VERSION: u32 = 7;
+/// The newest snapshot format version, which is written from [`RELEASE_0_2_LEVEL`] on.
+pub const SNAPSHOT_VERSION: u32 = 8;
+/// The snapshot format version from [`RETENTION_SNAPSHOT_LEVEL`] on. It has the layout of version 6.
+const SNAPSHOT_VERSION_RETENTION: u32 = 7;
 /// The snapshot format version from [`FEED_LEVEL`] on.
 const SNAPSHOT_VERSION_RUNS: u32 = 6;
 /// The snapshot format version from [`SCALE_LEVEL`] on.
@@ -46,6 +49,8 @@ const V4_WORDS: usize = 3;
 const V5_WORDS: usize = 6;
 /// The number of words that version 6 adds to the header of version 5.
 const V6_WORDS: usize = 2;
+/// The number of words that version 8 adds to the header of version 7.
+const V8_WORDS: usize = 2;
 /// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
@@ -96,6 +101,10 @@ pub(crate) enum Kind {
     ChangeBlock = 14,
     /// The location of a [run](crate::feed::run) in this node's log. Only a checkpoint has these.
     Run = 15,
+    /// A [log](crate::logs). Its producers without a name and its extents follow.
+    Log = 16,
+    Producer = 17,
+    Extent = 18,
 }
 
 impl Kind {
@@ -111,6 +120,7 @@ impl Kind {
             Kind::Consumer => "reader",
             Kind::Metadata => "metadata record",
             Kind::Run => "run",
+            Kind::Log | Kind::Producer | Kind::Extent => "log record",
         }
     }
 
@@ -132,6 +142,9 @@ impl Kind {
                 Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + USER_BYTES + responses * RESPONSE_BYTES)
             }
             Kind::Lease => Some(LEASE_BYTES),
+            Kind::Log | Kind::Producer => Some(KEY_BYTES_MAX),
+            // The gaps of a merged batch are shorter than that batch.
+            Kind::Extent => Some(2 * VALUE_BYTES_MAX),
             Kind::Lock | Kind::Run => None,
             Kind::Key | Kind::Previous | Kind::Change => {
                 Some(ITEM_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX)
@@ -147,7 +160,13 @@ impl Kind {
         let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
         let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer, Kind::Metadata];
         let blocks = [Kind::KeyBlock, Kind::ChangeBlock, Kind::Run];
-        items.into_iter().chain(blocks).chain(others).find(|known| *known as u32 == kind)
+        let logs = [Kind::Log, Kind::Producer, Kind::Extent];
+        items
+            .into_iter()
+            .chain(blocks)
+            .chain(others)
+            .chain(logs)
+            .find(|known| *known as u32 == kind)
     }
 }
 
@@ -169,7 +188,7 @@ pub(crate) struct Header {
     pub(crate) history_bounds: Option<HistoryBounds>,
     /// The revision below which the history is hidden from etcd clients, from version 4.
     pub(crate) hidden_below: Option<u64>,
-    /// The length of the snapshot up to the end of its keys, including this header. Stored from
+    /// The length of the snapshot up to the end of its keys and logs, including this header. Stored from
     /// version 5.
     pub(crate) state_bytes: u64,
     /// The length of the rest of the snapshot. Stored from version 5.
@@ -179,6 +198,9 @@ pub(crate) struct Header {
     /// The time and user of the newest revision, for a node that receives none of the changes.
     /// Stored from version 5.
     pub(crate) newest_meta: RevisionMeta,
+    /// See [`State::forgotten_log_revision`](crate::State::forgotten_log_revision). Stored from
+    /// version 8.
+    pub(crate) forgotten_log_revision: u64,
 }
 
 /// The lower bounds of the retained history.
@@ -206,6 +228,8 @@ pub(crate) struct Counts {
     pub(crate) leases: u64,
     pub(crate) locks: u64,
     pub(crate) keys: u64,
+    /// The records of logs, of their producers and of their extents.
+    pub(crate) logs: u64,
     pub(crate) changes: u64,
     pub(crate) runs: u64,
 }
@@ -228,6 +252,7 @@ impl Header {
             Some(_) if self.level < SCALE_LEVEL => SNAPSHOT_VERSION_LEASES,
             Some(_) if self.level < FEED_LEVEL => SNAPSHOT_VERSION_PACKED,
             Some(_) if self.level < RETENTION_SNAPSHOT_LEVEL => SNAPSHOT_VERSION_RUNS,
+            Some(_) if self.level < RELEASE_0_2_LEVEL => SNAPSHOT_VERSION_RETENTION,
             Some(_) => SNAPSHOT_VERSION,
         }
     }
@@ -235,7 +260,7 @@ impl Header {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = *self;
-        let Counts { metadata, consumers, sessions, leases, locks, keys, changes, runs } =
+        let Counts { metadata, consumers, sessions, leases, locks, keys, logs, changes, runs } =
             self.counts;
         out.extend_from_slice(&MAGIC);
         put_lengths([self.version()], out);
@@ -258,6 +283,9 @@ impl Header {
             if self.version() >= SNAPSHOT_VERSION_RUNS {
                 put_words::<V6_WORDS>([bounds.feed_from, runs], out);
             }
+        }
+        if self.version() >= SNAPSHOT_VERSION {
+            put_words::<V8_WORDS>([logs, self.forgotten_log_revision], out);
         }
         put_lengths([engine::crc(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
@@ -317,7 +345,8 @@ fn header_bytes(version: u32) -> usize {
         SNAPSHOT_VERSION_HISTORY => 0,
         SNAPSHOT_VERSION_LEASES => V4_WORDS,
         SNAPSHOT_VERSION_PACKED => V4_WORDS + V5_WORDS,
-        _ => V4_WORDS + V5_WORDS + V6_WORDS,
+        SNAPSHOT_VERSION_RUNS | SNAPSHOT_VERSION_RETENTION => V4_WORDS + V5_WORDS + V6_WORDS,
+        _ => V4_WORDS + V5_WORDS + V6_WORDS + V8_WORDS,
     };
     HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES + words * size_of::<u64>()
 }
@@ -335,6 +364,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
             sessions: reader.u64()?,
             locks: reader.u64()?,
             keys: reader.u64()?,
+            logs: 0,
             changes: 0,
             runs: 0,
             leases: 0,
@@ -349,6 +379,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
         history_bytes: 0,
         keys_located_bytes: 0,
         newest_meta: RevisionMeta::default(),
+        forgotten_log_revision: 0,
     };
     if version >= SNAPSHOT_VERSION_HISTORY {
         let (floor, kept_from) = (reader.u64()?, reader.u64()?);
@@ -370,6 +401,9 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
     if version >= SNAPSHOT_VERSION_RUNS {
         header.history_bounds.as_mut()?.feed_from = reader.u64()?;
         header.counts.runs = reader.u64()?;
+    }
+    if version >= SNAPSHOT_VERSION {
+        (header.counts.logs, header.forgotten_log_revision) = (reader.u64()?, reader.u64()?);
     }
     Some(header)
 }
@@ -449,6 +483,7 @@ impl Framing {
         );
         let is_next = is_block
             || kind == expected
+            || expected == Kind::Log && matches!(kind, Kind::Producer | Kind::Extent)
             || expected == Kind::Change && matches!(kind, Kind::Previous | Kind::RevisionMeta);
         if !is_next {
             return Err("it is out of order");
@@ -468,7 +503,8 @@ impl Framing {
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.
     pub(crate) fn next_kind(&self) -> Option<Kind> {
-        let Counts { metadata, consumers, sessions, leases, locks, keys, changes, runs } = *self;
+        let Counts { metadata, consumers, sessions, leases, locks, keys, logs, changes, runs } =
+            *self;
         let kinds = [
             (metadata, Kind::Metadata),
             (consumers, Kind::Consumer),
@@ -476,6 +512,7 @@ impl Counts {
             (leases, Kind::Lease),
             (locks, Kind::Lock),
             (keys, Kind::Key),
+            (logs, Kind::Log),
             (changes, Kind::Change),
             (runs, Kind::Run),
         ];
@@ -491,6 +528,7 @@ impl Counts {
             Kind::Lock => self.locks,
             Kind::Key | Kind::KeyBlock => self.keys,
             Kind::Previous | Kind::Change | Kind::RevisionMeta | Kind::ChangeBlock => self.changes,
+            Kind::Log | Kind::Producer | Kind::Extent => self.logs,
             Kind::Run => self.runs,
         }
     }
@@ -507,14 +545,16 @@ impl Counts {
             Kind::Lock => self.locks -= 1,
             Kind::Key | Kind::KeyBlock => self.keys -= record.count,
             Kind::Change | Kind::ChangeBlock => self.changes -= record.count,
+            Kind::Log | Kind::Producer | Kind::Extent => self.logs -= 1,
             Kind::Run => self.runs -= 1,
             Kind::Previous | Kind::RevisionMeta => {}
         }
     }
 
     pub(crate) fn sum(&self) -> u64 {
-        let Counts { metadata, consumers, sessions, leases, locks, keys, changes, runs } = *self;
-        [metadata, consumers, leases, locks, keys, changes, runs]
+        let Counts { metadata, consumers, sessions, leases, locks, keys, logs, changes, runs } =
+            *self;
+        [metadata, consumers, leases, locks, keys, logs, changes, runs]
             .into_iter()
             .fold(sessions, u64::saturating_add)
     }
@@ -548,6 +588,9 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
         | Kind::Lease
         | Kind::Metadata
         | Kind::Run
+        | Kind::Log
+        | Kind::Producer
+        | Kind::Extent
         | Kind::KeyBlock
         | Kind::ChangeBlock => {
             return Err("its kind requires a later snapshot version");

@@ -3,16 +3,12 @@
 //! Invariants:
 //! - The root exists exactly while another key in the range does, and every key of a log only while
 //!   its head does.
-//! - The batches of a log ascend without overlapping, and each is followed by its mark.
+//! - The batches of a log ascend without overlapping.
 //! - A log has a timer exactly if it is [due](LogView::due_ms) at some time.
 //! - An operation that deletes many keys does so last, and may pause. When it is executed again, it
 //!   changes nothing before that delete.
-//!
-//! Consecutive small batches form a merge *group*. An append that does not fit into the current
-//! group stores a merge task for that group, and the leader then merges the group into one batch.
-//! The limits below are part of the format.
 
-use protocol::{Batch, Expiry, LogRetention, RetentionChange};
+use protocol::{Batch, Expiry, RetentionChange};
 
 use engine::bytes_reader::length_u32;
 use engine::tree::Hint;
@@ -21,45 +17,40 @@ use super::Execution;
 use crate::budget::Progress;
 use crate::counters::copied_position_limit;
 use crate::item::NewValue;
-use crate::keys::{DeleteSet, Keys};
 use crate::level::RELEASE_0_2_LEVEL;
-use crate::log_format::{Cursor, Head, LOG_KEYS, LogKey, LogKeys, Mark, Part};
-use crate::log_view::{BatchRef, LogView};
+use crate::log_format::{Cursor, Head, LOG_KEYS, LogKey, LogKeys, Mark};
+use crate::log_view::LogView;
+use crate::logs::NewBatch;
 use crate::operation::{LocatedOperation, LogOpcode, LogOperation};
 use crate::outcome::AbortReason;
 use crate::rbac::Record;
+use crate::store::Store;
 
+mod batch_keys;
 mod cursors;
 mod deletion;
 
+pub(crate) use batch_keys::CONVERTED_BATCHES_MAX;
 pub(crate) use cursors::{advanced_cursor, repeated_advance};
-
-/// A batch of this size or more is never merged, because the memory for its keys is only about 1%
-/// of its size on disk.
-const LARGE_BATCH_BYTES: u32 = 32 << 10;
-const GROUP_BATCHES_MAX: u64 = 512;
-const GROUP_BYTES_MAX: u64 = 256 << 10;
-/// A group spans at most this fraction (1/N) of a retention limit, because retention deletes whole
-/// batches.
-const GROUP_RETENTION_DIVISOR: u64 = 8;
-/// While a log has this many tasks, an append that would add another must wait.
-const TASKS_MAX: u64 = 64;
 
 type Executed<T = ()> = Result<T, AbortReason>;
 
 /// Returns an upper bound on the number of keys that an operation deletes. Operations that delete
 /// only a few keys are not counted.
-pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>, now_ms: u64) -> u64 {
+pub(super) fn deleted_keys_max(store: &Store, operation: &LogOperation<'_>, now_ms: u64) -> u64 {
+    let keys = &store.keys;
     let (log, [first, ..]) = (operation.target().0, operation.arguments);
-    let [start, end] = log.all();
-    let below = |position| keys.count(&start, Some(&log.batch(position)));
+    let below = |position| keys.count(&log.all()[0], Some(&log.batch(position)));
     match operation.opcode {
         LogOpcode::Trim => below(first),
         LogOpcode::Expire => {
-            LogView::open(keys, log).map_or(0, |it| below(it.retained_from(now_ms)))
+            LogView::open(store, log).map_or(0, |it| below(it.retained_from(now_ms)))
         }
         // A retain also applies its new limits, which may delete most of the log.
-        LogOpcode::Delete | LogOpcode::Retain | LogOpcode::Limit => keys.count(&start, Some(&end)),
+        LogOpcode::Delete | LogOpcode::Retain | LogOpcode::Limit => {
+            let [start, end] = log.all();
+            keys.count(&start, Some(&end))
+        }
         LogOpcode::Append
         | LogOpcode::Open
         | LogOpcode::OpenAt
@@ -71,7 +62,9 @@ pub(super) fn deleted_keys_max(keys: &Keys, operation: &LogOperation<'_>, now_ms
         | LogOpcode::RestoreBatch
         | LogOpcode::RestoreCursor
         | LogOpcode::FinishRestore
-        | LogOpcode::Merge => 0,
+        | LogOpcode::Merge
+        | LogOpcode::Convert
+        | LogOpcode::Release => 0,
     }
 }
 
@@ -124,11 +117,20 @@ impl Execution<'_, '_> {
             LogOpcode::FinishRestore => self.finish_restore(operation, stored, second, third)?,
             LogOpcode::Expire => self.expire_log(log),
             LogOpcode::Merge => self.merge(placed, operation),
+            LogOpcode::Convert => {
+                if let Some(head) = stored.filter(|head| !head.is_marker) {
+                    self.convert(log, head, CONVERTED_BATCHES_MAX);
+                }
+            }
+            LogOpcode::Release => self.edit.logs().release(log, first, second),
         }
         let Some(view) = self.view(log) else { return Ok(Progress::Whole) };
-        let deleted = view.deleted();
+        let Head { id, deleted, is_converted, .. } = view.head;
         self.move_timer(log, due_ms, view.due_ms());
-        if !matches!(operation.opcode, LogOpcode::Trim | LogOpcode::Expire) {
+        if stored.is_some_and(|before| before.deleted < deleted) {
+            self.edit.logs().trim(log, id, deleted);
+        }
+        if is_converted || !matches!(operation.opcode, LogOpcode::Trim | LogOpcode::Expire) {
             return Ok(Progress::Whole);
         }
         let bounds = [0, deleted + 1];
@@ -146,8 +148,7 @@ impl Execution<'_, '_> {
     }
 
     fn view(&self, log: LogKeys<'_>) -> Option<LogView<'_>> {
-        let keys = self.edit.keys();
-        keys.item(LOG_KEYS).and_then(|_| LogView::open(keys, log))
+        self.edit.keys().item(LOG_KEYS).and_then(|_| LogView::open(self.edit.store(), log))
     }
 
     /// Returns whether the cluster's feature level has the rules and formats of release 0.2.0.
@@ -171,7 +172,12 @@ impl Execution<'_, '_> {
                 Head::default()
             }
         };
-        let head = Head { id: self.edit.revision(), is_marker: false, ..head };
+        let head = Head {
+            id: self.edit.revision(),
+            is_marker: false,
+            is_converted: self.has_level_13(),
+            ..head
+        };
         self.put_head(log, head);
         Ok(head)
     }
@@ -197,7 +203,7 @@ impl Execution<'_, '_> {
     ) -> Executed {
         let (log, [has_last, last, _]) = (operation.target().0, operation.arguments);
         let head = self.create_log(log, stored)?;
-        if has_last != 0 && LogView::with_head(self.edit.keys(), log, head).last() != last {
+        if has_last != 0 && LogView::with_head(self.edit.store(), log, head).last() != last {
             return Err(AbortReason::LogChanged);
         }
         let first = self.add_batch(placed, operation, head, self.edit.ms())?;
@@ -205,7 +211,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Stores a batch and its mark at the end of a log that exists. Returns its first position.
+    /// Stores a batch at the end of a log that exists. Returns its first position.
     fn add_batch(
         &mut self,
         placed: &LocatedOperation<'_>,
@@ -214,77 +220,37 @@ impl Execution<'_, '_> {
         time_ms: u64,
     ) -> Executed<u64> {
         let (log, position) = (operation.target().0, operation.highest_position());
-        let view = LogView::with_head(self.edit.keys(), log, head);
-        let summary = Batch::open(operation.value).expect("the operation is valid").summary();
-        let last = view.last_batch();
-        let first = position.saturating_sub(summary.extent);
-        if first <= last.map_or(view.deleted(), |batch| batch.position) {
+        let head = self.convert_for_append(log, head);
+        let view = LogView::with_head(self.edit.store(), log, head);
+        let batch = Batch::open(operation.value).expect("the operation is valid");
+        let first = position.saturating_sub(batch.summary().extent);
+        if first < view.end() {
             // The leader may have assigned an append's position before a restore raised the counter.
             let is_restored = view.is_restoring();
             return Err(if is_restored { AbortReason::BadPosition } else { AbortReason::LogBusy });
         }
-        let before = last.map_or_default(|batch| batch.mark);
+        let (before, count) = (view.last_mark(), batch.summary().count);
         let bytes = length_u32(operation.value.len());
-        let mut mark = Mark {
+        let mark = Mark {
             first,
             time_ms: time_ms.max(before.time_ms),
-            messages_end: before.messages_end.saturating_add(summary.count),
+            messages_end: before.messages_end.saturating_add(count),
             bytes_end: before.bytes_end.saturating_add(bytes.into()),
-            group: if bytes < LARGE_BATCH_BYTES { position } else { 0 },
-            messages: u32::try_from(summary.count).expect("a message takes at least one byte"),
+            group: 0,
+            messages: u32::try_from(count).expect("a message takes at least one byte"),
             bytes,
         };
-        let group =
-            Some(before.group).filter(|group| *group != 0).and_then(|group| view.batch_from(group));
-        if let Some((start, last)) = group.zip(last) {
-            let (batches, start_position) =
-                (view.count_batches_from(start.position), start.position);
-            if mark.group != 0 && batches < GROUP_BATCHES_MAX && fits_group(&view, &start, &mark) {
-                mark.group = start_position;
-            } else if batches > 1 {
-                let [tasks, end] = log.tasks();
-                if !view.is_restoring() && self.edit.keys().count(&tasks, Some(&end)) >= TASKS_MAX {
-                    return Err(AbortReason::LogBusy);
-                }
-                self.put_inline(&log.task(last.position), &start_position.to_le_bytes());
-            }
+        let value = self.new_value(placed, operation.value);
+        if !head.is_converted {
+            return self.put_batch_keys(operation, head, mark, value).map(|()| first);
         }
-        self.edit.put(
-            operation.key,
-            self.transaction.hint,
-            self.new_value(placed, operation.value),
-        );
-        self.put_inline(&log.mark(position), &mark.encode());
+        let has_gaps = batch.summary().extent >= count;
+        let spans: Vec<_> = batch.span_positions(position).filter(|_| has_gaps).collect();
+        let revision = self.edit.revision();
+        let batch = NewBatch { position, mark, value: value.to_stored(), spans: &spans };
+        self.edit.logs().append(log, head, batch, revision);
+        self.edit.take_revision();
         Ok(first)
-    }
-
-    /// Replaces a group with its merged batch. If a trim has shortened the group since the leader
-    /// read it, the task stays, and the leader reads the rest again.
-    fn merge(&mut self, placed: &LocatedOperation<'_>, operation: &LogOperation<'_>) {
-        let (log, Part::Batch(position)) = operation.target() else { return };
-        let ([start, revision, _], task) = (operation.arguments, log.task(position));
-        if self.edit.keys().item(&task).is_none_or(|item| item.mod_revision != revision) {
-            return;
-        }
-        if !operation.value.is_empty() {
-            let Some(view) = self.view(log) else { return };
-            let mark = |at| view.batch_from(at).filter(|it| it.position == at).map(|it| it.mark);
-            let Some((first, last)) = mark(start).zip(mark(position)) else { return };
-            let total = |total: u64| u32::try_from(total).unwrap_or(u32::MAX);
-            let merged = Mark {
-                first: first.first,
-                group: 0,
-                messages: total(last.messages_after(&first).saturating_add(first.messages.into())),
-                bytes: total(last.bytes_since(&first)),
-                ..last
-            };
-            let start = log.batch(start);
-            self.visited.0 +=
-                self.edit.delete_first(DeleteSet::Range(&start, Some(operation.key)), u64::MAX);
-            self.edit.put(operation.key, Hint::NONE, self.new_value(placed, operation.value));
-            self.put_inline(&log.mark(position), &merged.encode());
-        }
-        self.edit.delete(&task);
     }
 
     /// Fails if a later message could get a position below `position`.
@@ -309,11 +275,16 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Marks the batches that exceed the retention limits as deleted.
+    /// Marks the batches that exceed the retention limits as deleted, and forgets the producers without
+    /// a name that have been idle for too long.
     fn expire_log(&mut self, log: LogKeys<'_>) {
         let Some(view) = self.view(log) else { return };
         let head = view.head_from(view.retained_from(self.edit.ms()));
-        if head != view.head {
+        let (now_ms, is_changed) = (self.edit.ms(), head != view.head);
+        if view.has_expired_producer(now_ms) {
+            self.edit.logs().expire_producers(log, head.id, now_ms);
+        }
+        if is_changed {
             self.put_head(log, head);
         }
     }
@@ -349,7 +320,7 @@ impl Execution<'_, '_> {
         floor: u64,
     ) -> Executed {
         let (log, head) = (operation.target().0, self.check_restore(operation, stored)?);
-        let view = LogView::with_head(self.edit.keys(), log, head);
+        let view = LogView::with_head(self.edit.store(), log, head);
         let is_in_order = match view.batch_from(0) {
             Some(first) => deleted < first.mark.first && floor <= first.position,
             None => floor <= deleted + 1,
@@ -363,8 +334,11 @@ impl Execution<'_, '_> {
     }
 
     fn put_head(&mut self, log: LogKeys<'_>, head: Head) {
-        let head =
-            if self.has_level_13() { head } else { Head { deleted_ms: 0, restored_ms: 0, ..head } };
+        let head = if self.has_level_13() {
+            head
+        } else {
+            Head { deleted_offset: 0, deleted_ms: 0, restored_ms: 0, ..head }
+        };
         self.put_inline(&log.head(), &head.encode());
     }
 
@@ -377,12 +351,4 @@ impl Execution<'_, '_> {
         let value = self.transaction.source.new_value(0, value, engine::crc(value));
         self.edit.put(key, Hint::NONE, NewValue { end: Some(end), ..value });
     }
-}
-
-/// Returns whether the group that begins with `start` has room for the batch of `mark`.
-fn fits_group(view: &LogView<'_>, start: &BatchRef<'_>, mark: &Mark) -> bool {
-    let LogRetention { age_ms, bytes } = view.head.retention;
-    let share = |limit| if limit == 0 { u64::MAX } else { limit / GROUP_RETENTION_DIVISOR };
-    mark.bytes_since(&start.mark) <= GROUP_BYTES_MAX.min(share(bytes))
-        && mark.time_ms.saturating_sub(start.mark.time_ms) <= share(age_ms)
 }

@@ -6,8 +6,8 @@ use protocol::{
 };
 use state::fuzzing::harness::*;
 use state::{
-    AbortReason, ApplyBudget, Command, Denial, EntryBuilder, EntryError, EntrySource, LOG_KEYS,
-    LOG_LEVEL, LoadedValues, Origin, Outcome, Progress, encode_command, encode_log_write,
+    AbortReason, ApplyBudget, BatchRead, Command, Denial, EntryBuilder, EntryError, EntrySource,
+    LOG_KEYS, LOG_LEVEL, LoadedValues, Origin, Outcome, Progress, encode_command, encode_log_write,
     open_command,
 };
 
@@ -99,10 +99,10 @@ impl Pair {
         let (Some(view), mut found) = (self.node.state.log(log.as_bytes()), Vec::new()) else {
             return Vec::new();
         };
-        for batch in view.batches_from(0) {
-            let bytes = self.node.value_in(view.batch_key(batch.position).as_ref(), &batch.item);
-            let mut messages =
-                Batch::open(&bytes).unwrap().messages(batch.position, batch.time_ms());
+        let read: BatchRead = view.values_from(0).collect();
+        let loaded = &mut read.wanted.iter().map(|it| self.node.log.read(it));
+        for (batch, bytes) in read.finish(loaded).unwrap() {
+            let mut messages = Batch::open(&bytes).unwrap().messages(batch.position, batch.time_ms);
             while let Some(message) = messages.next(&bytes).unwrap() {
                 found.push((message.position, message.time_ms, bytes.slice(message.value)));
             }

@@ -9,7 +9,7 @@ use state::{ImportMarker, LOG_KEYS, Record};
 use super::{ID_BITS, ImportTarget, OPEN_BIT, TREE_BIT};
 
 /// The prefix of the locks of backup agents.
-pub(crate) const AGENT_LOCKS: &str = ctl::compact::BACKUP_READERS;
+pub(crate) const AGENT_LOCKS: &str = state::BACKUP_READERS;
 
 /// A restore or an import that is running or was interrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,27 +7,28 @@ use super::{Executed, Execution};
 use crate::keys::Keys;
 use crate::log_format::{Cursor, Head, LogKey, LogKeys, Part, SavedFingerprint};
 use crate::log_view::{LogView, inline};
+use crate::logs::Producer;
 use crate::operation::{LogOpcode, LogOperation, Operations};
 use crate::outcome::AbortReason;
+use crate::store::Store;
 
 /// How long the cursor of a producer without a name outlives its last use.
 const UNNAMED_TTL_MS: u64 = 3_600_000;
 
 /// Returns the cursor that a transaction advances, and the sequence number of the advance. Returns
 /// `None` if the transaction has no advance, or its epoch is not current.
-pub(crate) fn advanced_cursor(keys: &Keys, operations: Operations<'_>) -> Option<(Cursor, u64)> {
+pub(crate) fn advanced_cursor(store: &Store, operations: Operations<'_>) -> Option<(Cursor, u64)> {
     let advance =
         operations.log_operations().next().filter(|it| it.opcode == LogOpcode::Advance)?;
     let [epoch, sequence, _] = advance.arguments;
-    let cursor =
-        read_cursor(keys, &cursor_key(keys, &advance, epoch)).filter(|it| it.epoch == epoch)?;
+    let cursor = find_cursor(store, &advance, epoch).filter(|it| it.epoch == epoch)?;
     Some((cursor, sequence))
 }
 
 /// Detects a retried cursor advance. Returns the first position that the original transaction
 /// appended, or 0 if it appended nothing. Returns `None` if this is not a known retry.
-pub(crate) fn repeated_advance(keys: &Keys, operations: Operations<'_>) -> Option<u64> {
-    let (cursor, sequence) = advanced_cursor(keys, operations)?;
+pub(crate) fn repeated_advance(store: &Store, operations: Operations<'_>) -> Option<u64> {
+    let (cursor, sequence) = advanced_cursor(store, operations)?;
     let age = usize::try_from(cursor.sequence.checked_sub(sequence)?.checked_sub(1)?).ok()?;
     cursor.positions.get(age).copied().filter(|_| !mutant::is(Mutant::LogBatchRepeated))
 }
@@ -40,8 +41,7 @@ impl Execution<'_, '_> {
     ) -> Executed {
         let ((log, part), epoch) = (operation.target(), self.edit.revision());
         let head = self.head_for_cursor(operation, stored)?;
-        let previous =
-            read_cursor(self.edit.keys(), &cursor_key(self.edit.keys(), operation, epoch));
+        let previous = find_cursor(self.edit.store(), operation, epoch);
         let progress = match (previous, part) {
             (Some(cursor), _) => cursor.progress,
             (None, Part::Cursor(CursorKind::Consumer, _)) => {
@@ -60,7 +60,7 @@ impl Execution<'_, '_> {
         let [epoch, sequence, progress] = operation.arguments;
         let is_current =
             |it: &Cursor| it.epoch != 0 && it.epoch == epoch || mutant::is(Mutant::LogEpochIgnored);
-        let cursor = read_cursor(self.edit.keys(), &cursor_key(self.edit.keys(), operation, epoch));
+        let cursor = find_cursor(self.edit.store(), operation, epoch);
         let (log, part) = operation.target();
         let Some(mut cursor) = cursor.filter(is_current) else {
             // An unnamed producer reacts to `Fenced` by opening a new cursor.
@@ -109,7 +109,15 @@ impl Execution<'_, '_> {
     }
 
     pub(super) fn forget_cursor(&mut self, operation: &LogOperation<'_>, stored: Option<Head>) {
-        let key = cursor_key(self.edit.keys(), operation, operation.arguments[0]);
+        let epoch = operation.arguments[0];
+        if let (log, Part::Cursor(_, [])) = operation.target()
+            && let Some(head) = stored
+            && LogView::with_head(self.edit.store(), log, head).producer(epoch).is_some()
+        {
+            self.edit.logs().put_producer(log, head, epoch, None);
+            return self.edit.take_revision();
+        }
+        let key = cursor_key(self.edit.store(), operation, epoch);
         let Some(head) = stored.filter(|_| self.edit.keys().item(&key).is_some()) else { return };
         self.edit.delete(&key);
         if let (log, Part::Cursor(CursorKind::Producer, name @ [_, ..])) = operation.target()
@@ -143,16 +151,34 @@ impl Execution<'_, '_> {
     }
 
     pub(super) fn put_cursor(&mut self, operation: &LogOperation<'_>, cursor: Cursor) -> Executed {
-        let ((log, part), key) =
-            (operation.target(), cursor_key(self.edit.keys(), operation, cursor.epoch));
+        let ((log, part), expires_ms) =
+            (operation.target(), self.edit.ms().saturating_add(UNNAMED_TTL_MS));
+        let is_unnamed = matches!(part, Part::Cursor(_, []));
+        if is_unnamed
+            && self.has_level_13()
+            && let Some(view) = self.view(log)
+        {
+            let head = view.head;
+            if view.producer(cursor.epoch).is_none() {
+                self.edit.delete(&cursor_key(self.edit.store(), operation, cursor.epoch));
+            }
+            self.edit.logs().put_producer(
+                log,
+                head,
+                cursor.epoch,
+                Some(Producer { cursor, expires_ms }),
+            );
+            self.edit.take_revision();
+            return Ok(());
+        }
+        let key = cursor_key(self.edit.store(), operation, cursor.epoch);
         if let Part::Cursor(kind @ CursorKind::Consumer, _) = part
             && self.edit.keys().item(&key).is_none()
             && self.view(log).is_some_and(|view| view.count_cursors(kind) >= LOG_CONSUMERS_MAX)
         {
             return Err(AbortReason::TooManyConsumers);
         }
-        let expires = Expiry::Time(self.edit.ms().saturating_add(UNNAMED_TTL_MS));
-        let end = if matches!(part, Part::Cursor(_, [])) { expires } else { Expiry::Never };
+        let end = if is_unnamed { Expiry::Time(expires_ms) } else { Expiry::Never };
         self.put_expiring(&key, &cursor.encode(), end);
         Ok(())
     }
@@ -197,7 +223,7 @@ impl Execution<'_, '_> {
 
     /// Returns the position that a consumer is set to: 0 means the beginning, and `u64::MAX` the end.
     fn resolve_position(&self, log: LogKeys<'_>, head: Head, position: u64) -> Executed<u64> {
-        let view = LogView::with_head(self.edit.keys(), log, head);
+        let view = LogView::with_head(self.edit.store(), log, head);
         match position {
             0 => Ok(view.beginning()),
             u64::MAX => Ok(view.end()),
@@ -208,9 +234,9 @@ impl Execution<'_, '_> {
 
 /// Returns the key of the cursor that an operation names. The key of an unnamed producer ends with
 /// its `epoch`, and that of a consumer is in the marker of a log that does not exist.
-fn cursor_key(keys: &Keys, operation: &LogOperation<'_>, epoch: u64) -> LogKey {
+fn cursor_key(store: &Store, operation: &LogOperation<'_>, epoch: u64) -> LogKey {
     if let (log, Part::Cursor(kind @ CursorKind::Consumer, name)) = operation.target()
-        && LogView::open(keys, log).is_some_and(|view| !view.exists())
+        && LogView::open(store, log).is_some_and(|view| !view.exists())
     {
         return LogKeys(&log.marker_name()).cursor(kind, name);
     }
@@ -219,6 +245,17 @@ fn cursor_key(keys: &Keys, operation: &LogOperation<'_>, epoch: u64) -> LogKey {
         key.extend_from_slice_copy(&position_digits(epoch));
     }
     key
+}
+
+/// Returns the cursor that an operation names. A producer without a name is in the table of logs, or
+/// still in the key that it had below feature level 13.
+fn find_cursor(store: &Store, operation: &LogOperation<'_>, epoch: u64) -> Option<Cursor> {
+    if let (log, Part::Cursor(_, [])) = operation.target()
+        && let Some(producer) = LogView::open(store, log).and_then(|view| view.producer(epoch))
+    {
+        return Some(producer.cursor);
+    }
+    read_cursor(&store.keys, &cursor_key(store, operation, epoch))
 }
 
 fn read_cursor(keys: &Keys, key: &[u8]) -> Option<Cursor> {

@@ -51,6 +51,8 @@ impl Execution<'_, '_> {
                 );
             }
             self.edit.delete(&log.head());
+            let revision = self.edit.revision();
+            self.edit.logs().delete(log, head.id, revision);
         }
         let progress = self.delete_ranges(placed, &[log.tasks(), log.all()]);
         if progress == Progress::Whole {
@@ -62,7 +64,7 @@ impl Execution<'_, '_> {
     /// Stores a marker at the end of the queue that its consumers determine, or removes it if it has
     /// nothing to record.
     pub(super) fn put_marker(&mut self, log: LogKeys<'_>, marker: Head) {
-        let view = LogView::with_head(self.edit.keys(), log, marker);
+        let view = LogView::with_head(self.edit.store(), log, marker);
         let lowest = view.cursors(CursorKind::Consumer, &[]).map(|(_, it)| it.progress).min();
         let (queue, limit) = match lowest {
             None if marker.deleted == 0 => {
@@ -107,7 +109,7 @@ impl Execution<'_, '_> {
         target: LogKeys<'_>,
         is_kept: impl Fn(u64) -> bool,
     ) {
-        let view = LogView::with_head(self.edit.keys(), log, head);
+        let view = LogView::with_head(self.edit.store(), log, head);
         let consumers: Vec<_> = view.cursors(CursorKind::Consumer, &[]).collect();
         for (name, cursor) in consumers {
             // Position 0 means the beginning, and would never be reported as missed.
