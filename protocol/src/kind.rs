@@ -105,6 +105,10 @@ pub const LOG_CONSUME: u8 = 0x63;
 pub const LOG_PRODUCERS: u8 = 0x64;
 /// Requests the status that a log would have under other retention limits.
 pub const LOG_PREVIEW: u8 = 0x65;
+/// Reads one page of the batches that some logs had at a revision.
+pub const LOG_SCAN: u8 = 0x66;
+/// Reads one page of the batches that all logs got in a range of revisions.
+pub const LOG_CHANGES: u8 = 0x67;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -185,6 +189,8 @@ pub const LOG_STATUSES: u8 = 0xe2;
 pub const LOG_DESCRIPTIONS: u8 = 0xe3;
 /// Answers [`LOG_PRODUCERS`].
 pub const LOG_PRODUCER_LIST: u8 = 0xe4;
+/// Answers [`LOG_SCAN`] and [`LOG_CHANGES`].
+pub const LOG_BATCHES: u8 = 0xe5;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

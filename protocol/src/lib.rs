@@ -83,11 +83,12 @@ pub use lock::{
     LockMode, LockStatus,
 };
 pub use log::{
-    BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, CURSOR_WINDOW,
-    ConsumerStatus, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint, LOG_CONSUMERS_MAX,
-    LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES, LogAction, LogOperation, LogPage, LogRead, LogRequest,
-    LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Messages, PackedMessage,
-    ProducerStatus, RetentionChange, StoredBatch, is_log_name, merge_batches,
+    BATCH_OVERHEAD_BYTES, BackupBatch, Batch, BatchBuilder, BatchError, BatchPage, BatchSummary,
+    CURSOR_WINDOW, ConsumerStatus, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint,
+    LOG_CONSUMERS_MAX, LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES, LogAction, LogBatches, LogChanges,
+    LogOperation, LogPage, LogPlace, LogRead, LogRequest, LogResponse, LogRetention, LogScan,
+    LogStart, LogStatus, LogWrite, Messages, PackedMessage, ProducerStatus, RetentionChange,
+    StoredBatch, is_log_name, merge_batches,
 };
 pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};

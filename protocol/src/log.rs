@@ -15,12 +15,14 @@ use crate::transaction::{self, Numbering, Operation};
 use crate::validate::{check_length, check_read_range, require};
 
 mod action;
+mod backup;
 mod batch;
 mod fingerprint;
 mod name;
 mod response;
 
 pub use action::{CursorKind, LogAction, LogOperation, LogRetention, RetentionChange};
+pub use backup::{BackupBatch, BatchPage, LogBatches, LogChanges, LogPlace, LogScan};
 pub use batch::{
     BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, Messages, PackedMessage,
     merge_batches,
@@ -69,6 +71,10 @@ pub enum LogRequest {
         /// The change, which is not applied.
         change: RetentionChange,
     },
+    /// Answered with [`LogResponse::Batches`].
+    Scan(LogScan),
+    /// Answered with [`LogResponse::Batches`].
+    Changes(LogChanges),
 }
 
 /// An atomic transaction on logs and keys.
@@ -120,13 +126,17 @@ impl LogRequest {
                 actions.chain(write.operations.iter().map(Operation::since)).fold(10, u16::max)
             }
             LogRequest::Read(LogRead { consumer: None, .. }) | LogRequest::List(_) => 10,
-            LogRequest::Read(_) | LogRequest::Producers { .. } | LogRequest::Preview { .. } => 11,
+            LogRequest::Read(_)
+            | LogRequest::Producers { .. }
+            | LogRequest::Preview { .. }
+            | LogRequest::Scan(_)
+            | LogRequest::Changes(_) => 11,
         }
     }
 
     /// Returns whether frames of this type hold a `LogRequest`.
     pub fn has_kind(kind: u8) -> bool {
-        (kind::LOG_WRITE..=kind::LOG_PREVIEW).contains(&kind)
+        (kind::LOG_WRITE..=kind::LOG_CHANGES).contains(&kind)
     }
 
     /// Returns the request's frame type.
@@ -138,6 +148,8 @@ impl LogRequest {
             LogRequest::List(_) => kind::LOG_LIST,
             LogRequest::Producers { .. } => kind::LOG_PRODUCERS,
             LogRequest::Preview { .. } => kind::LOG_PREVIEW,
+            LogRequest::Scan(_) => kind::LOG_SCAN,
+            LogRequest::Changes(_) => kind::LOG_CHANGES,
         }
     }
 
@@ -170,6 +182,8 @@ impl LogRequest {
                 log: reader.bytes("log")?,
                 change: RetentionChange::read(&mut reader)?,
             },
+            kind::LOG_SCAN => LogRequest::Scan(LogScan::read(&mut reader)?),
+            kind::LOG_CHANGES => LogRequest::Changes(LogChanges::read(&mut reader)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -204,6 +218,8 @@ impl LogRequest {
                 put_bytes(out, log);
                 change.encode_body(out);
             }
+            LogRequest::Scan(scan) => scan.encode_body(out),
+            LogRequest::Changes(changes) => changes.encode_body(out),
         });
     }
 
@@ -221,6 +237,9 @@ impl LogRequest {
                 check_read_range(names, limits)
             }
             LogRequest::Preview { log, .. } => check_log_name("log", log),
+            LogRequest::Scan(scan) => scan.logs.iter().try_for_each(|it| check_log_name("log", it)),
+            LogRequest::Changes(LogChanges { from, .. }) if from.log.is_empty() => Ok(()),
+            LogRequest::Changes(LogChanges { from, .. }) => check_log_name("log", &from.log),
         }
     }
 }

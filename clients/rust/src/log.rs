@@ -15,8 +15,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{
-    CursorKind, ErrorCode, KeyRange, LogAction, LogRequest, LogStart, LogStatus, LogWrite,
-    Operation, ProducerStatus, RetentionChange,
+    BatchPage, CursorKind, ErrorCode, KeyRange, LogAction, LogRequest, LogStart, LogStatus,
+    LogWrite, Operation, ProducerStatus, RetentionChange,
 };
 
 pub use self::consumer::{Commit, Consumer};
@@ -70,6 +70,12 @@ impl Client {
     /// Lists all logs whose names are in a range, sorted by name.
     pub async fn logs(&self, names: KeyRange) -> Result<Vec<LogStatus>> {
         call::list(self, names, LogRequest::List, call::statuses, |log| &log.name).await
+    }
+
+    /// Sends a [`LogRequest::Scan`] or a [`LogRequest::Changes`]. For backups.
+    #[doc(hidden)]
+    pub async fn log_batches(&self, request: LogRequest) -> Result<BatchPage> {
+        call::batches(call::call(self, request).await?)
     }
 }
 

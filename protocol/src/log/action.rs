@@ -8,6 +8,9 @@ use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
 use crate::error::Error;
 use crate::validate::require;
 
+/// The highest offset that the head of a log can store.
+const OFFSET_MAX: u64 = (1 << 56) - 1;
+
 /// One change of one log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogOperation {
@@ -164,6 +167,13 @@ pub enum LogAction {
         /// The position of a new consumer. 0 means the beginning, and `u64::MAX` the end.
         position: u64,
     },
+    /// Like [`LogAction::BeginRestore`], for a log whose offsets continue those of its source.
+    BeginRestoreAt {
+        /// Whether to delete an existing log, instead of failing.
+        replace: bool,
+        /// The offset of the first restored message, below 2^56.
+        offset: u64,
+    },
 }
 
 impl LogAction {
@@ -189,7 +199,10 @@ impl LogAction {
     pub(super) fn since(&self) -> u16 {
         let is_new = matches!(
             self,
-            LogAction::SaveFingerprint { .. } | LogAction::Limit(_) | LogAction::OpenAt { .. }
+            LogAction::SaveFingerprint { .. }
+                | LogAction::Limit(_)
+                | LogAction::OpenAt { .. }
+                | LogAction::BeginRestoreAt { .. }
         );
         if is_new { 11 } else { 10 }
     }
@@ -229,6 +242,9 @@ impl LogOperation {
                     format!("invalid position {position}: the maximum is {}", i64::MAX)
                 })
             }
+            LogAction::BeginRestoreAt { offset, .. } => require(*offset <= OFFSET_MAX, || {
+                format!("invalid offset {offset}: the maximum is {OFFSET_MAX}")
+            }),
             LogAction::Append { .. }
             | LogAction::Trim { .. }
             | LogAction::Retain(_)
@@ -307,6 +323,10 @@ impl LogOperation {
                 put_bytes(out, name);
                 out.put_u64_le(*position);
             }
+            LogAction::BeginRestoreAt { replace, offset } => {
+                out.put_slice(&[15, u8::from(*replace)]);
+                out.put_u64_le(*offset);
+            }
         }
     }
 
@@ -362,6 +382,10 @@ impl LogOperation {
             14 => {
                 LogAction::OpenAt { name: reader.bytes("name")?, position: reader.u64("position")? }
             }
+            15 => LogAction::BeginRestoreAt {
+                replace: reader.bool("replace")?,
+                offset: reader.u64("offset")?,
+            },
             value => {
                 return Err(DecodeError::BadField { field: "log operation", value: value.into() });
             }

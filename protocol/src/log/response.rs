@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::action::LogRetention;
+use super::backup::BatchPage;
 use super::fingerprint::Fingerprint;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::{PROTOCOL_VERSION, frame, kind};
@@ -36,6 +37,8 @@ pub enum LogResponse {
         /// Whether more producers follow the last one.
         more: bool,
     },
+    /// One page of batches for a backup.
+    Batches(BatchPage),
 }
 
 /// Consecutive batches of a log. A page with a batch has at least one message from `start` on.
@@ -116,7 +119,7 @@ pub struct ProducerStatus {
 impl LogResponse {
     /// Returns whether frames of this type hold a `LogResponse`.
     pub fn has_kind(kind: u8) -> bool {
-        (kind::LOG_WRITTEN..=kind::LOG_PRODUCER_LIST).contains(&kind)
+        (kind::LOG_WRITTEN..=kind::LOG_BATCHES).contains(&kind)
     }
 
     /// Returns the response's frame type.
@@ -126,6 +129,7 @@ impl LogResponse {
             LogResponse::Page(_) => kind::LOG_PAGE,
             LogResponse::List { .. } => kind::LOG_DESCRIPTIONS,
             LogResponse::Producers { .. } => kind::LOG_PRODUCER_LIST,
+            LogResponse::Batches(_) => kind::LOG_BATCHES,
         }
     }
 
@@ -153,6 +157,7 @@ impl LogResponse {
                 more: reader.bool("more")?,
                 producers: reader.list("producers", ProducerStatus::read)?,
             },
+            kind::LOG_BATCHES => LogResponse::Batches(BatchPage::read(&mut reader)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -194,6 +199,7 @@ impl LogResponse {
                 out.put_u8(u8::from(*more));
                 put_list(out, producers, |out, producer| producer.encode_body(out));
             }
+            LogResponse::Batches(page) => page.encode_body(out),
         });
     }
 }
@@ -207,13 +213,13 @@ impl StoredBatch {
         StoredBatch::OVERHEAD_BYTES + self.bytes.len()
     }
 
-    fn encode_body(&self, out: &mut BytesMut) {
+    pub(super) fn encode_body(&self, out: &mut BytesMut) {
         out.put_u64_le(self.position);
         out.put_u64_le(self.time_ms);
         put_bytes(out, &self.bytes);
     }
 
-    fn read(reader: &mut Reader) -> Result<StoredBatch, DecodeError> {
+    pub(super) fn read(reader: &mut Reader) -> Result<StoredBatch, DecodeError> {
         Ok(StoredBatch {
             position: reader.u64("position")?,
             time_ms: reader.u64("time_ms")?,

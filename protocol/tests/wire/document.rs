@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 92] = [
+pub(crate) const KINDS: [(u8, &str); 95] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -106,6 +106,8 @@ pub(crate) const KINDS: [(u8, &str); 92] = [
     (kind::LOG_CONSUME, "LogConsume"),
     (kind::LOG_PRODUCERS, "LogProducers"),
     (kind::LOG_PREVIEW, "LogPreview"),
+    (kind::LOG_SCAN, "LogScan"),
+    (kind::LOG_CHANGES, "LogChanges"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -142,6 +144,7 @@ pub(crate) const KINDS: [(u8, &str); 92] = [
     (kind::LOG_STATUSES, "LogStatuses"),
     (kind::LOG_DESCRIPTIONS, "LogDescriptions"),
     (kind::LOG_PRODUCER_LIST, "LogProducerList"),
+    (kind::LOG_BATCHES, "LogBatches"),
     (kind::ERROR, "Error"),
 ];
 

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use protocol::{
-    Condition, ConsumerStatus, CursorKind, Fingerprint, KeyRange, LogAction, LogOperation, LogPage,
-    LogRead, LogRequest, LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Operation,
-    Origin, ProducerStatus, RetentionChange, StoredBatch,
+    BackupBatch, BatchPage, Condition, ConsumerStatus, CursorKind, Fingerprint, KeyRange,
+    LogAction, LogBatches, LogChanges, LogOperation, LogPage, LogPlace, LogRead, LogRequest,
+    LogResponse, LogRetention, LogScan, LogStart, LogStatus, LogWrite, Operation, Origin,
+    ProducerStatus, RetentionChange, StoredBatch,
 };
 
 /// A batch of the messages `paid`, the empty one, and `sent`.
@@ -40,6 +41,18 @@ pub(crate) fn requests() -> Vec<(&'static str, LogRequest)> {
             LogRequest::Producers { log: "orders".into(), names: KeyRange::key("shop") },
         ),
         ("log_preview", LogRequest::Preview { log: "orders".into(), change: AGE_ONLY }),
+        (
+            "log_scan",
+            LogRequest::Scan(LogScan {
+                revision: 12,
+                position: 11,
+                logs: vec!["orders".into(), "sales".into()],
+            }),
+        ),
+        (
+            "log_changes",
+            LogRequest::Changes(LogChanges { after: 9, revision: 12, from: place(11) }),
+        ),
     ]);
     requests
 }
@@ -90,6 +103,7 @@ fn writes() -> Vec<(&'static str, LogWrite)> {
         ),
         ("log_limit", one(LogAction::Limit(AGE_ONLY))),
         ("log_open_at", one(LogAction::OpenAt { name: "billing".into(), position: u64::MAX })),
+        ("log_begin_restore_at", one(LogAction::BeginRestoreAt { replace: true, offset: 40 })),
     ]
 }
 
@@ -105,13 +119,23 @@ pub(crate) fn responses() -> Vec<(&'static str, LogResponse)> {
         ProducerStatus { name: "old".into(), count: 2, fingerprint: None },
         ProducerStatus { name: "shop".into(), count: 13, fingerprint },
     ];
+    let batch = StoredBatch { position: 303, time_ms: TIME_MS, bytes: PLAIN_BATCH.into() };
+    let batches = vec![BackupBatch { revision: 12, end_offset: 43, batch }];
+    let logs = vec![LogBatches { log: "orders".into(), id: 7, missed: Some((300, 10)), batches }];
+    let next = Some(place(304));
+    let backup = BatchPage { revision: 14, time_ms: TIME_MS + 5, forgotten: 3, next, logs };
     vec![
+        ("log_batches", LogResponse::Batches(backup)),
         ("log_written", LogResponse::Written { revision: 12, number: 10, bytes_max: 1 << 20 }),
         ("log_page", LogResponse::Page(page)),
         ("log_page_empty", LogResponse::Page(empty)),
         ("log_descriptions", list(true)),
         ("log_producer_list", LogResponse::Producers { producers, more: true }),
     ]
+}
+
+fn place(position: u64) -> LogPlace {
+    LogPlace { log: "orders".into(), id: 7, position }
 }
 
 pub(crate) fn list(has_missed: bool) -> LogResponse {

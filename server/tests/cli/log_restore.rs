@@ -1,13 +1,12 @@
 //! Tests of logs in backups, archives, restores, exports and imports.
 
 use client::{Client, ClientOptions, Commit, KeyRange, Message, ProducerOptions};
-use kit::wait;
 use protocol::{BatchBuilder, ErrorCode, LogAction, LogRetention, LogStart, LogStatus};
-use state::{LOG_KEYS, RESERVED_KEYS};
 
 use crate::support::archive::Archive;
 use crate::support::{Dir, Node, Run, SNAPSHOT, holdfast, run};
 
+mod extents;
 mod safety;
 
 const RETENTION: LogRetention = LogRetention { age_ms: 86_400_000, bytes: 1 << 30 };
@@ -96,12 +95,8 @@ fn node_with_logs() -> Node {
             client.log("large").append([vec![byte; 300 << 10]]).await.unwrap();
         }
         for number in 0..1_100 {
-            client.log("merged").append([number.to_string()]).await.unwrap();
+            client.log("packed").append([number.to_string()]).await.unwrap();
         }
-    });
-    wait::until("the batches are merged", || {
-        let range = KeyRange::between(LOG_KEYS, RESERVED_KEYS);
-        with_client(&node, async |client| client.count(0, range).await.unwrap().count < 1_000)
     });
     node
 }
@@ -278,23 +273,15 @@ fn cluster_with_a_log_is_not_empty_and_a_restart_deletes_it() {
     assert_eq!(contents(&target), contents(&source));
 }
 
-/// Regression: a cluster refused its own backup, because a merged batch exceeded its size limit.
+/// Regression: a cluster refused a backup, because a batch exceeded its size limit.
 #[test]
-fn merged_batch_above_the_size_limit_is_split() {
-    let [source, target] = [(); 2].map(|()| Node::start_with(&["--value-bytes-max", "64KiB"]));
-    let positions = with_client(&source, async |client| {
-        let (log, mut positions) = (client.log("orders"), Vec::new());
-        for number in 0..150 {
-            positions.push(log.append([format!("{number:03000}")]).await.unwrap().start);
-        }
-        positions
+fn batch_above_the_size_limit_is_split() {
+    let (source, target) = (Node::start(), Node::start_with(&["--value-bytes-max", "64KiB"]));
+    let positions: Vec<_> = with_client(&source, async |client| {
+        let messages = (0..150).map(|number| format!("{number:03000}"));
+        client.log("orders").append(messages).await.unwrap().collect()
     });
-    let has_merged = async |client: Client| {
-        let keys = client.count(0, KeyRange::between(LOG_KEYS, RESERVED_KEYS)).await;
-        keys.unwrap().count < 150
-    };
-    wait::until("the leader merges the first batches", || with_client(&source, has_merged));
-    // This position is in the merged batch, but not in the first of its pieces.
+    // This position is in the batch, but not in the first of its pieces.
     with_client(&source, async |client| client.log("orders").trim(positions[50]).await.unwrap());
     let (file, backup) = (source.files().path("backup"), source.save());
     source.text(&["backup", "save", &file]);

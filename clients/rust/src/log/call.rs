@@ -6,8 +6,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use protocol::{
-    BatchBuilder, CursorKind, KeyRange, LogAction, LogPage, LogRequest, LogResponse, LogStatus,
-    LogWrite, ProducerStatus,
+    BatchBuilder, BatchPage, CursorKind, KeyRange, LogAction, LogPage, LogRequest, LogResponse,
+    LogStatus, LogWrite, ProducerStatus,
 };
 
 use crate::client::{Client, KeptCall};
@@ -100,6 +100,11 @@ pub(super) fn written(response: Result<LogResponse>) -> Result<Written> {
 pub(super) fn page(response: Result<LogResponse>) -> Result<LogPage> {
     let response = response?;
     let LogResponse::Page(page) = response else { return Err(unexpected(&response)) };
+    Ok(page)
+}
+
+pub(super) fn batches(response: LogResponse) -> Result<BatchPage> {
+    let LogResponse::Batches(page) = response else { return Err(unexpected(&response)) };
     Ok(page)
 }
 

@@ -206,6 +206,11 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.set_client_name(name);
     }
 
+    /// Records the protocol version of a native client.
+    pub(crate) fn set_protocol_version(&mut self, version: u16) {
+        self.authorizer.set_protocol_version(version);
+    }
+
     /// Replaces the authenticated client. Requires: no operation is in flight.
     pub fn set_caller(&mut self, caller: Caller) {
         let source = self.source();

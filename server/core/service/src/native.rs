@@ -78,7 +78,10 @@ pub async fn serve(
     }
     let mut connection = Connection::new(&service, caller.unwrap_or_default(), input);
     connection.set_client_name(&name);
-    connection.dispatcher.sink_mut().version = version.ok().flatten();
+    if let Ok(Some(version)) = version {
+        connection.dispatcher.sink_mut().version = Some(version);
+        connection.dispatcher.set_protocol_version(version);
+    }
     connection.dispatcher.set_source(source_of(&stream));
     Box::new(Task { connection, stream, slot: slot.handle().clone() }).run().await
 }

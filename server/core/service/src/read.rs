@@ -38,6 +38,7 @@ mod kv;
 mod lease_page;
 mod locks;
 mod log;
+mod log_backup;
 mod log_page;
 mod packed;
 mod page;
@@ -55,6 +56,7 @@ pub(crate) use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
 pub(crate) use log::{LogQuery, LogWait};
+pub(crate) use log_backup::BatchQuery;
 use page::Page;
 pub(crate) use transaction::{ReadOnlyTxn, TxnRecord};
 pub(crate) use unlocked::Unlocked;
@@ -100,6 +102,8 @@ pub(crate) enum Query {
     Log(Box<LogRead>),
     /// Lists one page of the logs whose names are in this range.
     Logs(Box<LogQuery>),
+    /// Reads one page of the batches of logs, for a backup.
+    Batches(Box<BatchQuery>),
     /// Builds the results of an applied transaction.
     Transaction(TxnRecord),
     /// Evaluates a native transaction without writes, and builds its results.
@@ -344,6 +348,7 @@ impl View<'_> {
                 events.map(|it| Reply::of(it.into_page()))
             }
             Query::Log(read) => self.read_log(*read, &mut usage.budget)?,
+            Query::Batches(query) => self.read_batches(&query, usage)?,
             Query::Logs(query) => {
                 Step::Done(Reply::Result(self.describe_logs(&query, &mut usage.budget)))
             }
@@ -542,7 +547,8 @@ pub(crate) fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> 
         // Never report these replies as too large: their size is bounded, and an applied
         // transaction must always get its reply. A key-value query and a log's page are checked after
         // each step.
-        Query::Count(_)
+        Query::Batches(_)
+        | Query::Count(_)
         | Query::Kv(_)
         | Query::KvGet { .. }
         | Query::LeasePage { .. }

@@ -79,7 +79,7 @@ fn log_that_exceeds_a_quota_replaces_nothing() {
             !node.text(&words("quota list -o json")).replace(' ', "").contains("counting\":true")
         });
     };
-    for limits in ["--bytes 1000000 --keys 100", "--bytes 2MiB --keys 20"] {
+    for limits in ["--bytes 1000000 --keys 100", "--bytes 2MiB --keys 10"] {
         set_quota(limits);
         for flags in ["--dry-run", "--yes"] {
             restore_live(&node, &backup, "team/orders", &["--replace-logs", flags])
@@ -88,7 +88,7 @@ fn log_that_exceeds_a_quota_replaces_nothing() {
         assert_eq!(message_counts(&node), [1]);
     }
     // The log fits only because the restore frees the old one.
-    set_quota("--bytes 1010000 --keys 21");
+    set_quota("--bytes 1010000 --keys 11");
     restore_live(&node, &backup, "team/orders", &["--replace-logs", "--yes"]).expect(0, &[]);
     assert_eq!(message_counts(&node), [10]);
 }

@@ -5,6 +5,7 @@
 
 use std::env;
 
+use bytes::Bytes;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use objects::Store;
@@ -53,6 +54,8 @@ pub(crate) struct Folded {
     /// How many of the keys store users and roles.
     pub(crate) reserved_keys: u64,
     pub(crate) omissions: Omissions,
+    /// The logs that lack messages, because the revision is in one of their gaps.
+    pub(crate) incomplete_logs: Vec<Bytes>,
     /// How far the cluster is known to have come, which may be after the backup.
     pub(crate) reached: CounterSource,
 }
@@ -267,7 +270,8 @@ impl Archive {
         let header = fold.header;
         let highest = self.catalog.highest_revision().unwrap_or(0).max(header.token);
         let reached = CounterSource { highest, time_ms: self.catalog.newest_ms() };
-        Ok(Folded { file, header, totals, reserved_keys, omissions, reached })
+        let incomplete_logs = fold.incomplete_logs().to_vec();
+        Ok(Folded { file, header, totals, reserved_keys, omissions, incomplete_logs, reached })
     }
 
     /// Explains why no span contains the wanted point, and names the nearest restorable points.

@@ -1,7 +1,9 @@
 //! `holdfast backup verify` for an archive: reads every object, and reports what is restorable.
 
+use std::collections::BTreeMap;
 use std::env;
 
+use ctl::connect::escaped;
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output};
 use objects::Store;
@@ -10,6 +12,7 @@ use support::text::counted;
 
 use crate::archive::{self, Archive, ClusterArgs};
 use crate::deep::{Verdict, verify_base};
+use crate::format::changes::LogGap;
 use crate::list;
 use crate::progress::Progress;
 use crate::store::store_failure;
@@ -21,7 +24,7 @@ pub(crate) struct AuditArgs {
     /// Also apply the changes to each base of an archive, and compare the result with the next base
     #[arg(long)]
     pub(crate) deep: bool,
-    /// Accept a gap if a later base ends it, for example after a known outage
+    /// Accept a gap in a log, and any gap that a later base ends, for example after a known outage
     #[arg(long)]
     pub(crate) allow_gaps: bool,
     #[command(flatten)]
@@ -100,11 +103,18 @@ fn check_objects(archive: &mut Archive, args: &AuditArgs) -> Result<Report, Fail
     files.retain(|file| bases.first().is_none_or(|oldest| file.last > oldest.revision));
     let (progress, count) = (Progress::new("checked", None), bases.len() + files.len());
     let bases = bases.into_iter().map(|base| stored.base(base).and_then(BaseRecords::check));
+    let bases = bases.map(|checked| checked.map(|()| Vec::new()));
     let files = stored.changes(files).map(|file| file.and_then(ChangeEntries::check));
+    let mut log_gaps = BTreeMap::new();
     for (done, checked) in (1..).zip(bases.chain(files)) {
         progress.show_text(&format!("{done} of {count} objects"));
         match checked {
-            Ok(()) => {}
+            Ok(gaps) => {
+                for LogGap { log, first, last, .. } in gaps {
+                    let known = log_gaps.entry(log).or_insert((first, last));
+                    *known = (first.min(known.0), last.max(known.1));
+                }
+            }
             Err(ReadError::Other(failure)) => return Err(failure),
             Err(ReadError::Damaged { object, problem }) => {
                 catalog.remove(&object);
@@ -112,6 +122,12 @@ fn check_objects(archive: &mut Archive, args: &AuditArgs) -> Result<Report, Fail
             }
         }
     }
+
+    log_gaps.retain(|_, (_, last)| !args.allow_gaps && !catalog.precedes_bases(*last));
+    report.problems.extend(log_gaps.iter().map(|(log, (first, last))| {
+        let (url, log) = (stored.url(), escaped(log));
+        format!("{url}: log `{log}` lacks messages of revisions {first} to {last}")
+    }));
 
     let bases = if args.deep { catalog.bases() } else { &[] };
     for (done, base) in bases.iter().enumerate().skip(1) {

@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use crate::format::changes::LogGap;
 use crate::offsets::OffsetChange;
 use crate::point::format_time;
 
@@ -64,6 +65,15 @@ pub(crate) struct Gap {
     last_missing: u64,
 }
 
+/// Revisions of which one log lacks batches. The change files have the details, and the log's name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct GapNote {
+    /// The [identifier](state::log_name_id) of the log's name, as a number.
+    pub(crate) log: u64,
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
 /// The objects from which one revision can be restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Plan {
@@ -87,6 +97,8 @@ pub(crate) struct Catalog {
     /// Sorted.
     offsets: Vec<OffsetChange>,
     retention: Option<Retention>,
+    /// Sorted.
+    log_gaps: Vec<GapNote>,
 }
 
 /// How far back the agents keep every revision restorable. The greatest record applies.
@@ -101,6 +113,7 @@ pub(crate) struct Retention {
 pub(crate) enum Note {
     Offset(OffsetChange),
     Retention(Retention),
+    LogGap(GapNote),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,7 +173,22 @@ impl Note {
             Note::Retention(Retention { sequence, keep_ms }) => {
                 format!("{folder}/retention/{sequence:010}-{keep_ms:020}.v1")
             }
+            Note::LogGap(GapNote { log, first, last }) => {
+                format!("{folder}/log-gap/{first:020}-{last:020}-{log:015}.v1")
+            }
         }
+    }
+}
+
+impl GapNote {
+    pub(crate) fn of(gap: &LogGap) -> GapNote {
+        let log = u64::from_str_radix(&state::log_name_id(&gap.log), 16);
+        GapNote { log: log.expect("the identifier is a number"), first: gap.first, last: gap.last }
+    }
+
+    /// Returns the identifier of the log's name, as `holdfast log list -o json` shows it.
+    pub(crate) fn log_id(&self) -> String {
+        format!("{:012x}", self.log)
     }
 }
 
@@ -179,8 +207,8 @@ impl fmt::Display for Gap {
 
 impl Catalog {
     pub(crate) fn new(cluster: u128) -> Catalog {
-        let (bases, orphans, changes, offsets, retention) = Default::default();
-        Catalog { cluster, bases, orphans, changes, offsets, retention }
+        let (bases, orphans, changes, offsets, retention, log_gaps) = Default::default();
+        Catalog { cluster, bases, orphans, changes, offsets, retention, log_gaps }
     }
 
     /// Returns the catalog of `cluster`, given the name and the size of each object. Ignores all
@@ -204,12 +232,14 @@ impl Catalog {
                     Some(Note::Retention(it)) => {
                         catalog.retention = catalog.retention.max(Some(it));
                     }
+                    Some(Note::LogGap(gap)) => catalog.log_gaps.push(gap),
                     None => {}
                 },
             }
         }
         catalog.orphans.retain(|it| !catalog.bases.iter().any(|base| base.point() == it.point()));
         catalog.offsets.sort_unstable();
+        catalog.log_gaps.sort_unstable();
         catalog.bases.sort_unstable();
         catalog.changes.sort_unstable();
         catalog
@@ -242,6 +272,34 @@ impl Catalog {
     /// The recorded retention. Agents of earlier releases record none.
     pub(crate) fn retention(&self) -> Option<Retention> {
         self.retention
+    }
+
+    /// Returns the gaps in logs that a restore can meet, sorted by log. Adjacent gaps are joined.
+    pub(crate) fn log_gaps(&self) -> Vec<GapNote> {
+        let mut gaps = self.log_gaps.clone();
+        gaps.retain(|gap| !self.precedes_bases(gap.last));
+        gaps.dedup_by(|next, gap| {
+            let is_adjacent = next.log == gap.log && next.first <= gap.last.saturating_add(1);
+            if is_adjacent {
+                gap.last = gap.last.max(next.last);
+            }
+            is_adjacent
+        });
+        gaps
+    }
+
+    /// Returns the note of a gap that no restore can meet.
+    pub(crate) fn expired_log_gap(&self) -> Option<GapNote> {
+        self.log_gaps.iter().copied().find(|gap| self.precedes_bases(gap.last))
+    }
+
+    pub(crate) fn remove_log_gap(&mut self, gap: GapNote) {
+        self.log_gaps.retain(|other| *other != gap);
+    }
+
+    /// Returns whether every base includes `revision`.
+    pub(crate) fn precedes_bases(&self, revision: u64) -> bool {
+        self.bases.first().is_some_and(|oldest| revision <= oldest.revision)
     }
 
     /// Returns the newest cluster time of any base or change, or 0 if there is none.
@@ -363,6 +421,9 @@ fn parse(cluster: u128, name: &str, bytes: u64) -> Option<Object> {
 
 fn parse_note(cluster: u128, name: &str) -> Option<Note> {
     let note = match numbers(name)?[..] {
+        [first, last, log] if name.contains("/log-gap/") => {
+            Note::LogGap(GapNote { log, first, last })
+        }
         [time_ms, since_ms, local_ms] => Note::Offset(OffsetChange { time_ms, since_ms, local_ms }),
         [sequence, keep_ms] => Note::Retention(Retention { sequence, keep_ms }),
         _ => return None,

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use bytes::Bytes;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use objects::Store;
@@ -30,10 +31,11 @@ pub(crate) enum Verdict {
 }
 
 /// Passes on the records that must be equal on both sides. Leases are left out, because each side
-/// has observed them at other times.
+/// has observed them at other times, and so are the logs in which the changes have a gap.
 struct Comparable<'a, F> {
     next: F,
     excluded: &'a Excluded,
+    gaps: &'a BTreeSet<Bytes>,
     leases: BTreeSet<i64>,
 }
 
@@ -63,8 +65,9 @@ fn compare(archive: &Archive, plan: &Plan, base: Base) -> Result<Verdict, ReadEr
     let mut fold = Fold::start(stored, plan, &archive.workspace, None)?;
     let (mut records, mut excluded) = (stored.base(base)?, fold.excluded.clone());
     excluded.0.extend(records.excluded.iter().cloned());
-    let mut folded = Comparable::new(|| fold.next(), &excluded);
-    let mut saved = Comparable::new(|| records.next(), &excluded);
+    let gaps = fold.logs_with_gaps().cloned().collect();
+    let mut folded = Comparable::new(|| fold.next(), &excluded, &gaps);
+    let mut saved = Comparable::new(|| records.next(), &excluded, &gaps);
     let (record, problem) = loop {
         match (folded.next()?, saved.next()?) {
             (None, None) => return Ok(Verdict::Equal { previous: plan.base }),
@@ -93,19 +96,24 @@ fn compare(archive: &Archive, plan: &Plan, base: Base) -> Result<Verdict, ReadEr
 }
 
 impl<'a, F: FnMut() -> Result<Option<Record>, ReadError>> Comparable<'a, F> {
-    fn new(next: F, excluded: &'a Excluded) -> Comparable<'a, F> {
-        Comparable { next, excluded, leases: BTreeSet::new() }
+    fn new(next: F, excluded: &'a Excluded, gaps: &'a BTreeSet<Bytes>) -> Comparable<'a, F> {
+        Comparable { next, excluded, gaps, leases: BTreeSet::new() }
     }
 
     fn next(&mut self) -> Result<Option<Record>, ReadError> {
         while let Some(record) = (self.next)()? {
             if let Record::Lease(lease) = record {
                 self.leases.insert(lease.id);
-            } else if !self.excluded.covers(&record) {
+            } else if !self.excluded.covers(&record) && !self.has_gap_in(&record) {
                 return Ok(Some(record));
             }
         }
         Ok(None)
+    }
+
+    fn has_gap_in(&self, record: &Record) -> bool {
+        let Record::Key(record) = record else { return false };
+        LogRecord::log_of(&record.key).is_some_and(|log| self.gaps.contains(log))
     }
 
     fn lacks_lease_of(&self, record: &Record) -> bool {

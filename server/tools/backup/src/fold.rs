@@ -9,7 +9,9 @@ use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes};
 use ctl::connect::escaped;
+use state::LogRecord;
 
+use self::logs::LogFilter;
 use self::sorter::{Merge, Sorter};
 use crate::catalog::Plan;
 use crate::format::changes::{Change, ChangeHeader, Entry, LeaseState};
@@ -18,6 +20,7 @@ use crate::progress::Progress;
 use crate::scratch::Scratch;
 use crate::stored::{BaseRecords, ChangeEntries, ReadError, Stored};
 
+mod logs;
 mod sorter;
 
 /// The size of the sorter's buffer, and that of its filter.
@@ -27,6 +30,9 @@ const MEMORY_BYTES: usize = 64 << 20;
 /// own, because it must not replace the change that carries the data. No path continues with two
 /// zero bytes, so the update directly follows that change.
 const UPDATE_SUFFIX: [u8; 2] = [0, 0];
+
+/// Begins the sorted value of the copy of a change to a log's head. No key space has this number.
+const HEAD_COPY: u8 = 0xff;
 
 /// The resources that a fold may use.
 #[derive(Clone)]
@@ -46,6 +52,7 @@ pub(crate) struct Fold {
     /// The next record of the base, and its sort key.
     next_base: Option<(Vec<u8>, Record)>,
     changes: Merge,
+    logs: LogFilter,
 }
 
 /// The state of the first phase, which reads the change files.
@@ -53,6 +60,7 @@ struct Reduction<'a> {
     plan: &'a Plan,
     scratch: &'a Scratch,
     sorter: Sorter,
+    logs: LogFilter,
     /// A reused buffer for sort keys.
     key: Vec<u8>,
     excluded: Excluded,
@@ -86,6 +94,7 @@ impl Fold {
             plan,
             scratch,
             sorter: Sorter::new(scratch.clone(), workspace.memory_bytes),
+            logs: LogFilter::default(),
             key: Vec::new(),
             excluded: Excluded::default(),
             token: base.token,
@@ -99,13 +108,13 @@ impl Fold {
             }
             reduction.read(file?)?;
         }
-        let Reduction { sorter, mut excluded, token, has_tree, time_ms, .. } = reduction;
+        let Reduction { sorter, logs, mut excluded, token, has_tree, time_ms, .. } = reduction;
         let changes = sorter.finish().map_err(|error| scratch.failure(&error))?;
         let created_ms = time_ms.unwrap_or(base.created_ms);
         let header = Header { revision: plan.revision, token, created_ms, has_tree, ..base };
         let (scratch, base) = (scratch.clone(), stored.base(plan.base)?);
         excluded.0.extend(base.excluded.iter().cloned());
-        let mut fold = Fold { header, excluded, scratch, base, next_base: None, changes };
+        let mut fold = Fold { header, excluded, scratch, base, next_base: None, changes, logs };
         fold.read_base(Vec::new())?;
         Ok(fold)
     }
@@ -120,10 +129,21 @@ impl Fold {
                 }
                 _ => self.next_from_changes()?,
             };
-            if let Some(record) = record.filter(|record| !self.excluded.covers(record)) {
+            let record = record.filter(|record| !self.excluded.covers(record));
+            if let Some(record) = record.and_then(|record| self.logs.apply(record)) {
                 return Ok(Some(record));
             }
         }
+    }
+
+    /// Iterates over the logs of which the change files lack batches, which may be trimmed since.
+    pub(crate) fn logs_with_gaps(&self) -> impl Iterator<Item = &Bytes> {
+        self.logs.logs_with_gaps()
+    }
+
+    /// Returns the logs so far that lack messages. Their heads mark them as incomplete.
+    pub(crate) fn incomplete_logs(&self) -> &[Bytes] {
+        &self.logs.incomplete
     }
 
     /// Takes a record from the base. Returns `None` if a change replaces the record.
@@ -145,6 +165,10 @@ impl Fold {
         let (key, value) = self.pop_change()?;
         if key.first() == Some(&LEASE_SPACE) {
             return Ok(self.lease(&decode_lease(value)));
+        }
+        if value.first() == Some(&HEAD_COPY) {
+            self.logs.set_head(&decode(value.slice(1..)));
+            return Ok(None);
         }
         let record = match decode(value) {
             Change::Put(record) => Some(Record::Key(record)),
@@ -211,6 +235,12 @@ impl Reduction<'_> {
         while let Some(entries) = file.next()? {
             let pushed = entries.iter().try_for_each(|entry| match entry {
                 Entry::Lease(lease) => self.push_lease(lease, last),
+                Entry::LogGap(gap) => {
+                    if gap.first <= *wanted.end() && gap.last >= *wanted.start() {
+                        self.logs.add_gap(gap);
+                    }
+                    Ok(())
+                }
                 Entry::Revision(stamp) => {
                     current = Some(stamp.revision).filter(|revision| wanted.contains(revision));
                     self.time_ms = self.time_ms.max(current.map(|_| stamp.time_ms));
@@ -236,10 +266,21 @@ impl Reduction<'_> {
     }
 
     fn push(&mut self, change: &Change, revision: u64) -> io::Result<()> {
-        set_sort_key(&mut self.key, &change.position());
+        let position = change.position();
+        set_sort_key(&mut self.key, &position);
         let is_update = matches!(change, Change::UpdateZnode(_));
         if !is_update {
             self.sorter.push(&self.key, revision, |out| change.encode(out))?;
+        }
+        if matches!(change, Change::Put(_) | Change::Delete(_))
+            && LogRecord::log_of_head(&position.1).is_some()
+        {
+            // Without its last byte, the key of a head precedes all keys of its log.
+            self.key.pop();
+            return self.sorter.push(&self.key, revision, |out| {
+                out.push(HEAD_COPY);
+                change.encode(out);
+            });
         }
         if self.key.first() != Some(&ZNODE_SPACE) {
             return Ok(());

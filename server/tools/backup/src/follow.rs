@@ -47,6 +47,7 @@ mod http;
 mod identity;
 mod keeper;
 mod leases;
+mod logs;
 mod metrics;
 mod policy;
 mod reader;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use support::text::counted;
 
 use crate::archive::ClusterArgs;
-use crate::catalog::{Catalog, Gap, Point, Span, folder};
+use crate::catalog::{Catalog, Gap, GapNote, Point, Span, folder};
 use crate::point::format_time;
 use crate::store::StoreArgs;
 
@@ -68,6 +68,10 @@ pub(crate) fn lines(catalog: &Catalog) -> Vec<String> {
     if spans.is_empty() {
         lines.push("  nothing is restorable, because there is no base".to_owned());
     }
+    lines.extend(catalog.log_gaps().iter().map(|gap| {
+        let (log, GapNote { first, last, .. }) = (gap.log_id(), gap);
+        format!("  log gap     the log with ID {log} lacks messages of revisions {first} to {last}")
+    }));
     if let Some(change) = catalog.offsets().last() {
         let (offset, time) = (change.offset(), format_time(change.time_ms));
         lines.push(format!("  clock       from {time} on, {offset} the backup agent's clock"));
@@ -84,10 +88,12 @@ pub(crate) fn to_json(catalog: &Catalog) -> Value {
     );
     let offsets = catalog.offsets().iter();
     let offsets = offsets.map(|it| json!({ "time_ms": it.time_ms, "offset_ms": it.offset().0 }));
+    let log_gap = |it: &GapNote| json!({ "id": it.log_id(), "first": it.first, "last": it.last });
     json!({
         "cluster": folder(catalog.cluster()),
         "spans": catalog.spans().iter().map(span).collect::<Vec<_>>(),
         "gaps": catalog.gaps().iter().map(gap).collect::<Vec<_>>(),
+        "log_gaps": catalog.log_gaps().iter().map(log_gap).collect::<Vec<_>>(),
         "bases": bases.collect::<Vec<_>>(),
         "change_files": catalog.changes().len(),
         "bytes": stored_bytes(catalog),

@@ -1,6 +1,6 @@
 //! Logs in backups.
 //!
-//! A backup holds a log as the keys in which the cluster stores it. No client may write those keys,
+//! A backup holds a log as keys, including its [batches](batches). No client may write those keys,
 //! so a restore decodes them with a [`LogDecoder`], and replays them with a [`LogRestorer`].
 
 use std::time::Duration;
@@ -12,6 +12,7 @@ use ctl::outcome::Failure;
 use protocol::{ErrorCode, LogAction, LogStatus};
 use tokio::task::JoinSet;
 
+pub(crate) use self::batches::{BatchScan, batch_records, log_id_of, read_batches};
 pub(crate) use self::decoder::{LogDecoder, Part};
 pub(crate) use self::restorer::LogRestorer;
 use self::restorer::explain;
@@ -19,6 +20,7 @@ pub(crate) use self::summary::{LogSummary, describe, stored_size};
 use crate::forming::retry_while_forming;
 use crate::preflight::{PreflightArgs, nothing_restored, require_write};
 
+mod batches;
 mod decoder;
 mod restorer;
 mod split;
@@ -56,7 +58,8 @@ pub(crate) async fn delete_all(client: &Client) -> Result<(), Failure> {
 /// Fails unless the user accepts that a restore omits the unfinished log `name`.
 pub(crate) fn check_unfinished(name: &[u8], args: PreflightArgs) -> Result<(), Failure> {
     args.check_incomplete(&format!(
-        "log `{}` is incomplete, because it was itself being restored when the backup was saved",
+        "log `{}` is incomplete, because it was itself being restored when the backup was saved, \
+         or because the archive has a gap in it",
         escaped(name)
     ))
 }

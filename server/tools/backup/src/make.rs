@@ -2,6 +2,7 @@
 
 use std::io;
 
+use ctl::connect::escaped;
 use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use objects::Location;
@@ -43,6 +44,9 @@ pub(crate) struct Args {
     /// Overwrite an existing file
     #[arg(long)]
     force: bool,
+    /// Accept a point in a gap of a log; a restore of the backup then omits that log
+    #[arg(long)]
+    accept_incomplete: bool,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -51,8 +55,14 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let mut archive = args.cluster.open(&args.store.open(&args.archive)?)?;
-    let Folded { file, header, totals, reserved_keys, omissions, .. } =
+    let Folded { file, header, totals, reserved_keys, omissions, incomplete_logs, .. } =
         archive.fold_and_report(args.point.wanted())?;
+    if let Some(log) = incomplete_logs.first().filter(|_| !args.accept_incomplete) {
+        let (log, revision) = (escaped(log), header.revision);
+        let message = format!("the archive lacks messages of log `{log}` at revision {revision}");
+        return Err(Failure::failed(message)
+            .hint("choose an earlier or a later point, or pass --accept-incomplete"));
+    }
     // Create the target only now, so that interrupting the fold leaves no temporary file behind.
     let mut target = Target::create(&args.file, args.force, &args.store)?;
     let scratch_failure = |error| archive.workspace.scratch.failure(&error);

@@ -36,7 +36,7 @@ pub(crate) struct PreflightArgs {
     /// Restore although the data may exceed a quota, or the memory or disk space of a node
     #[arg(long)]
     skip_capacity_check: bool,
-    /// Accept a backup that was saved during another restore or import, and omit its unfinished logs
+    /// Accept a backup of an unfinished restore or import, or a gap in a log; omit incomplete logs
     #[arg(long)]
     pub(crate) accept_incomplete: bool,
     /// Restore logs without their age and size limits

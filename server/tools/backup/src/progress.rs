@@ -40,7 +40,7 @@ impl Progress {
 
     /// Shows that `done` keys with a total of `bytes` bytes have been processed.
     pub fn show_keys(&self, done: u64, bytes: u64) {
-        let of = self.keys.map_or_default(|keys| format!(" of {keys}"));
+        let of = self.keys.filter(|it| done <= *it).map_or_default(|keys| format!(" of {keys}"));
         self.show_text(&format!("{done}{of} keys, {} MiB", bytes >> 20));
     }
 

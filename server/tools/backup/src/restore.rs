@@ -450,7 +450,8 @@ impl<'a> Restorer<'a> {
         Ok(Restorer {
             args,
             interrupts: interrupts.clone(),
-            logs: LogRestorer::new(session.clone(), target.value_bytes_max(), args.preflight),
+            logs: LogRestorer::new(session.clone(), target.value_bytes_max(), args.preflight)
+                .await?,
             clock: ClusterClock::read(&client).await?,
             importer: begin_import(target.written_by(&session), has_tree, interrupts).await?,
             session,

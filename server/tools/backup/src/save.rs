@@ -19,6 +19,7 @@ use crate::format::{
     Excluded, Header, KeyRecord, LeaseRecord, Omissions, Record, Totals, Writer, is_excluded,
 };
 use crate::import::Unfinished;
+use crate::logs::BatchScan;
 use crate::plaintext::PlaintextArgs;
 use crate::progress::Progress;
 use crate::source::Place;
@@ -111,7 +112,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
 }
 
 /// Writes a backup. The writes block the calling thread. If the revision is compacted meanwhile,
-/// the failure has the code `Compacted`.
+/// the failure has the code `Compacted`, and if a log discards unread batches, `MessagesMissed`.
 pub(crate) async fn save(
     client: &Client,
     mut bulk: BulkClient,
@@ -134,6 +135,8 @@ pub(crate) async fn save(
     let mut pages = retrying.pages(Scan::new(range));
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
+    let batches = BatchScan::begin(&retrying, revision).await;
+    let mut batches = batches.map_err(|error| scan_failure(revision, error))?;
     let unfinished = Unfinished::visible(&retrying, revision).await;
     if let Some(unfinished) = unfinished.map_err(|error| scan_failure(revision, error))? {
         return Err(unfinished.refuse("a backup"));
@@ -161,7 +164,17 @@ pub(crate) async fn save(
     }
     while let Some(RangePage { mut items, .. }) = page {
         items.retain(|item| !is_excluded(options.exclude, &item.key));
-        push(&mut writer, items, &lease_ids).map_err(cannot_write)?;
+        batches.announce(items.iter().map(|item| &item.key));
+        for item in items {
+            while let Some(records) =
+                batches.next_before(&item.key).await.map_err(|it| scan_failure(revision, it))?
+            {
+                let mut records = records.into_iter().map(Record::Key);
+                records.try_for_each(|record| writer.push(&record)).map_err(cannot_write)?;
+                progress.show(writer.totals());
+            }
+            push(&mut writer, [item], &lease_ids).map_err(cannot_write)?;
+        }
         progress.show(writer.totals());
         page = pages.next().await.map_err(|error| scan_failure(revision, error))?;
     }
@@ -203,7 +216,7 @@ async fn may_read_reserved_keys(client: &Client, may_be_partial: bool) -> Result
 /// Writes keys. `lease_ids` maps each session that represents a lease to the lease's ID.
 fn push(
     writer: &mut Writer<impl Write>,
-    items: Vec<RangeItem>,
+    items: impl IntoIterator<Item = RangeItem>,
     lease_ids: &BTreeMap<u64, i64>,
 ) -> io::Result<()> {
     for RangeItem { key, item } in items {
@@ -238,6 +251,12 @@ async fn token_time_and_level(client: &Client) -> Result<(u64, u64, u64), Failur
 
 fn scan_failure(revision: u64, error: impl Into<Failure>) -> Failure {
     let failure = error.into();
+    if failure.code == Some(ErrorCode::MessagesMissed) {
+        return failure.hint(
+            "the cluster keeps trimmed messages for a backup only within a limit, and not while a \
+             node is short of space; retry when fewer messages are discarded",
+        );
+    }
     if failure.code != Some(ErrorCode::Compacted) {
         return failure;
     }

@@ -8,7 +8,9 @@ use ctl::outcome::Failure;
 use objects::{Download, Store};
 
 use crate::catalog::{Base, ChangeFile, Object, folder};
-use crate::format::changes::{ChangeError, ChangeHeader, ChangeReader, ChangeWriter, Entry};
+use crate::format::changes::{
+    ChangeError, ChangeHeader, ChangeReader, ChangeWriter, Entry, LogGap,
+};
 use crate::format::{BackupError, Header, Reader, Record};
 use crate::store::store_failure;
 
@@ -116,7 +118,7 @@ impl Stored {
         if *reader.header() != self.exclusions_header(base, &excluded) {
             return Err(origin.damaged("the object belongs to another base"));
         }
-        ChangeEntries { origin, reader }.check().map(|()| excluded)
+        ChangeEntries { origin, reader }.check().map(|_| excluded)
     }
 
     /// The exclusions of a base are stored as a change file without entries.
@@ -177,10 +179,18 @@ impl ChangeEntries {
         self.reader.next().map_err(|error| self.origin.change_error(&error))
     }
 
-    /// Reads and validates the rest of the file.
-    pub(crate) fn check(mut self) -> Result<(), ReadError> {
-        while self.next()?.is_some() {}
-        Ok(())
+    /// Reads and validates the rest of the file, and returns its gaps in logs.
+    pub(crate) fn check(mut self) -> Result<Vec<LogGap>, ReadError> {
+        let mut gaps = Vec::new();
+        while let Some(entries) = self.next()? {
+            for entry in entries {
+                if let Entry::LogGap(gap) = entry {
+                    // The name would otherwise keep its whole block in memory.
+                    gaps.push(LogGap { log: gap.log.to_vec().into(), ..gap });
+                }
+            }
+        }
+        Ok(gaps)
     }
 }
 

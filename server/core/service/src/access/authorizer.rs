@@ -25,6 +25,7 @@ use crate::jwt::JwtLogin;
 use crate::read::{LogQuery, Query};
 use crate::service::Service;
 
+mod backups;
 pub(crate) mod restoring;
 
 /// Checks one client's requests against a cached copy of the permissions.
@@ -35,6 +36,8 @@ pub(crate) struct Authorizer {
     source: Source,
     /// Whether the client claims to run a restore or an import.
     is_importer: bool,
+    /// Whether the client's protocol version predates the logs that are stored outside the keys.
+    expects_log_keys: bool,
     /// Whether the client has no access while access control is disabled.
     needs_enforcement: bool,
     access_control: Arc<AccessControl>,
@@ -82,6 +85,7 @@ impl Authorizer {
             caller,
             source: Source::default(),
             is_importer: false,
+            expects_log_keys: false,
             needs_enforcement: false,
             access_control: Arc::default(),
             is_open: true,
@@ -328,6 +332,7 @@ impl Authorizer {
     /// Checks that the client may watch the keys in `range`.
     pub(crate) fn check_watch(&self, range: &KeyRange) -> Result<(), Error> {
         self.check_restored()?;
+        self.check_backup_range(range)?;
         self.check(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
@@ -358,6 +363,12 @@ impl Authorizer {
     /// Checks that the client may run `query`.
     pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
         self.check_restored_for_query(query)?;
+        // Without logs, a scan is complete. An export for etcd has the range of a backup then.
+        if let Query::Scan(scan) = query
+            && self.access_control.has_logs()
+        {
+            self.check_backup_range(&scan.range)?;
+        }
         let keys = |verb, range: &KeyRange| {
             self.check(&Permission::keys(verb, &range.start, range.end.as_deref()))
         };
@@ -369,6 +380,7 @@ impl Authorizer {
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
             Query::Log(read) => self.check_log_read(&read.log),
             Query::Logs(query) => self.check_log_query(query),
+            Query::Batches(query) => self.check_batch_query(query),
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),

@@ -61,6 +61,7 @@ impl OpResult {
             OpResult::Log(LogResponse::Producers { producers, .. }) => {
                 OVERHEAD_BYTES + producers.iter().map(ProducerStatus::encoded_bytes).sum::<usize>()
             }
+            OpResult::Log(LogResponse::Batches(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
             OpResult::Bulk(_)

@@ -5,12 +5,12 @@ use protocol::{
     Batch, Consistency, Error, ErrorCode, LogAction, LogOperation, LogRequest, LogWrite, Operation,
 };
 use replica::SpaceNeed;
-use state::{CommandRef, encode_log_write};
+use state::{CommandRef, RELEASE_0_2_LEVEL, encode_log_write};
 
 use super::reserved_keys::hide_in_operations;
 use super::{CommandWriter, Plan, plan_write};
 use crate::access::authorizer::Authorizer;
-use crate::read::{LogQuery, Query};
+use crate::read::{BatchQuery, LogQuery, Query};
 
 /// Decides how to execute a valid request. For a write, checks its batches and the permissions, and
 /// encodes its command into `bytes`.
@@ -31,6 +31,8 @@ pub(crate) fn plan_log(
         LogRequest::Preview { log, change } => {
             Query::Logs(Box::new(LogQuery::Preview { log, change }))
         }
+        LogRequest::Scan(scan) => Query::Batches(Box::new(BatchQuery::Scan(scan))),
+        LogRequest::Changes(changes) => Query::Batches(Box::new(BatchQuery::Changes(changes))),
         _ => unreachable!("the protocol crate of this release has no other request for logs"),
     };
     Ok(Plan::Read(query, Consistency::Linearizable))
@@ -46,7 +48,15 @@ fn plan_log_write(mut write: LogWrite, out: &mut CommandWriter<'_>) -> Result<Pl
         write.operations.iter().any(Operation::stores) || !write.log_operations.iter().all(frees);
     let room = if stores { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let operations = &encode_log_write(&write);
-    plan_write(write.origin, room, &CommandRef::Transaction { operations }, out)
+    let mut plan = plan_write(write.origin, room, &CommandRef::Transaction { operations }, out)?;
+    // Release 0.1.6 knows the opcode, but rejects an entry in which it has an argument.
+    let has_offset = |it: &LogOperation| matches!(it.action, LogAction::BeginRestoreAt { .. });
+    if let Plan::Write { level, .. } = &mut plan
+        && write.log_operations.iter().any(has_offset)
+    {
+        *level = RELEASE_0_2_LEVEL.max(*level);
+    }
+    Ok(plan)
 }
 
 fn check_batch(operation: &LogOperation) -> Result<(), Error> {

@@ -1,11 +1,14 @@
 //! The inline values that describe a log.
 
-use bytes::BufMut;
-use engine::bytes_reader::Cursor as ByteReader;
-use protocol::{CURSOR_WINDOW, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, LogRetention};
+use bytes::{BufMut, Bytes};
+use engine::bytes_reader::{Cursor as ByteReader, length_u32};
+use protocol::{
+    Batch, CURSOR_WINDOW, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, LogRetention, StoredBatch,
+};
 use smallvec::SmallVec;
 
 use super::key::{LogKeys, Part};
+use crate::logs::{EXTENT_BATCHES_MAX, LARGE_BATCH_BYTES, is_within_limits};
 
 /// An encoded record of variable size.
 type InlineValue = SmallVec<u8, 64>;
@@ -25,9 +28,15 @@ pub enum LogRecord<'a> {
         position: u64,
         /// The time of the batch, in milliseconds since the Unix epoch.
         time_ms: u64,
+        /// The offset of the batch's first message.
+        offset: u64,
     },
     /// Describes the whole log.
     Head {
+        /// The revision that created the log.
+        id: u64,
+        /// The offset from which the log continues if it has no batch.
+        offset: u64,
         /// The position of the last batch that was deleted, or 0.
         deleted: u64,
         /// The position below which all messages are trimmed, or 0.
@@ -131,12 +140,22 @@ impl<'a> LogRecord<'a> {
         let record = match part {
             Part::Batch(position) => LogRecord::Batch { position },
             Part::Mark(position) => {
-                LogRecord::Mark { position, time_ms: Mark::decode(value)?.time_ms }
+                let Mark { time_ms, messages_end, messages, .. } = Mark::decode(value)?;
+                let offset = messages_end.saturating_sub(messages.into());
+                LogRecord::Mark { position, time_ms, offset }
             }
             Part::Head => {
-                let Head { deleted, floor, retention, is_restoring, is_inherited, .. } =
-                    Head::decode(value)?;
-                LogRecord::Head { deleted, floor, retention, is_restoring, is_inherited }
+                let head = Head::decode(value)?;
+                let Head { id, deleted, floor, retention, is_restoring, is_inherited, .. } = head;
+                LogRecord::Head {
+                    id,
+                    offset: head.deleted_offset,
+                    deleted,
+                    floor,
+                    retention,
+                    is_restoring,
+                    is_inherited,
+                }
             }
             Part::Fingerprint(name) => {
                 let SavedFingerprint { count, checksum, source } = SavedFingerprint::decode(value)?;
@@ -147,6 +166,59 @@ impl<'a> LogRecord<'a> {
             }
         };
         Some((log, record))
+    }
+
+    /// Returns the name of the log of which `key` stores a record.
+    pub fn log_of(key: &[u8]) -> Option<&[u8]> {
+        LogKeys::parse(key).map(|(LogKeys(log), _)| log)
+    }
+
+    /// Returns the name of the log whose head `key` is.
+    pub fn log_of_head(key: &[u8]) -> Option<&[u8]> {
+        LogKeys::parse(key).filter(|(_, part)| *part == Part::Head).map(|(LogKeys(log), _)| log)
+    }
+
+    /// Returns the key of a log's head.
+    pub fn head_key(log: &[u8]) -> Vec<u8> {
+        LogKeys(log).head().to_vec()
+    }
+
+    /// Returns the keys and values of a batch and its mark, which stand for a batch of an extent in
+    /// a backup. Returns `None` if the batch is malformed.
+    pub fn encode_batch(
+        log: &[u8],
+        batch: StoredBatch,
+        end_offset: u64,
+    ) -> Option<[(Bytes, Bytes); 2]> {
+        let StoredBatch { position, time_ms, bytes } = batch;
+        let summary = Batch::open(&bytes).ok()?.summary();
+        let mark = Mark {
+            first: position.checked_sub(summary.extent)?,
+            time_ms,
+            messages_end: end_offset,
+            messages: u32::try_from(summary.count).ok()?,
+            bytes: length_u32(bytes.len()),
+            ..Mark::default()
+        };
+        let (log, copy) = (LogKeys(log), Bytes::copy_from_slice);
+        Some([
+            (copy(&log.batch(position)), bytes),
+            (copy(&log.mark(position)), copy(&mark.encode())),
+        ])
+    }
+
+    /// Returns the value of a head, changed to that of a log whose restore is unfinished.
+    pub fn unfinished_head(value: &[u8]) -> Option<Bytes> {
+        Some(Bytes::copy_from_slice(&Head { is_restoring: true, ..Head::decode(value)? }.encode()))
+    }
+
+    /// Returns whether a restore may store `batch` in one extent with others, if that extent then
+    /// has this number of batches and this size.
+    pub fn fits_extent(batch: &[u8], batches: u32, bytes: u64) -> bool {
+        batch.len() < LARGE_BATCH_BYTES as usize
+            && Batch::open(batch).is_ok_and(|it| it.summary().extent < it.summary().count)
+            && batches <= EXTENT_BATCHES_MAX
+            && is_within_limits(bytes, 0, LogRetention::default())
     }
 }
 

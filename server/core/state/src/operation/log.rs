@@ -39,7 +39,8 @@ pub enum LogOpcode {
     Retain = 6,
     /// Deletes the log. Argument: 1 to fail unless the log is absent or being restored.
     Delete = 7,
-    /// Creates a log that is being restored.
+    /// Creates a log that is being restored. Argument: the offset of its first message, which is 0
+    /// below feature level 13.
     BeginRestore = 8,
     /// Adds a restored batch. Arguments: the log's ID and the batch's time.
     RestoreBatch = 9,
@@ -77,7 +78,7 @@ impl LogOpcode {
         (LogOpcode::Trim, "log trim", 1),
         (LogOpcode::Retain, "log retain", 2),
         (LogOpcode::Delete, "log delete", 1),
-        (LogOpcode::BeginRestore, "log begin restore", 0),
+        (LogOpcode::BeginRestore, "log begin restore", 1),
         (LogOpcode::RestoreBatch, "log restore batch", 2),
         (LogOpcode::RestoreCursor, "log restore cursor", 2),
         (LogOpcode::FinishRestore, "log finish restore", 3),

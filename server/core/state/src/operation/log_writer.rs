@@ -48,8 +48,11 @@ impl OperationWriter {
             }
             LogAction::Delete => write(LogOpcode::Delete, &log.head(), [0; 3]),
             LogAction::BeginRestore { replace } => {
+                self.write_log_action(log, &LogAction::BeginRestoreAt { replace, offset: 0 });
+            }
+            LogAction::BeginRestoreAt { replace, offset } => {
                 write(LogOpcode::Delete, &log.head(), [(!replace).into(), 0, 0]);
-                write(LogOpcode::BeginRestore, &log.head(), [0; 3]);
+                write(LogOpcode::BeginRestore, &log.head(), [offset, 0, 0]);
             }
             LogAction::RestoreBatch { id, position, time_ms, .. } => {
                 write(LogOpcode::RestoreBatch, &log.batch(position), [id, time_ms, 0]);

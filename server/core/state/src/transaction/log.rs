@@ -104,7 +104,7 @@ impl Execution<'_, '_> {
                     self.remove_marker(log, marker);
                 }
                 let head = self.create_log(log, stored.filter(|head| !head.is_marker))?;
-                self.put_head(log, Head { is_restoring: true, ..head });
+                self.put_head(log, Head { is_restoring: true, deleted_offset: first, ..head });
             }
             LogOpcode::RestoreBatch => {
                 let head = self.check_restore(operation, stored)?;

@@ -12,13 +12,17 @@ use bytes::Bytes;
 use client::{BulkClient, Client};
 use ctl::connect::{ConnectArgs, unexpected};
 use ctl::outcome::Failure;
-use protocol::{ChangePosition, ErrorCode, Event, KeyRange, LeaseStatus, Request, Response, Watch};
+use protocol::{
+    BatchPage, ChangePosition, ErrorCode, Event, KeyRange, LeaseStatus, LogChanges, LogRequest,
+    Request, Response, Watch,
+};
 use support::clock::Clock;
 use tokio::runtime::Handle;
 
 use crate::RETRY_TIMEOUT;
 use crate::format::Header;
 use crate::import::marker_key;
+use crate::logs::read_batches;
 use crate::offsets::Reading;
 use crate::save::{SaveOptions, save};
 
@@ -28,6 +32,9 @@ pub(super) trait Cluster {
     ///
     /// Fails with [`ErrorCode::Corrupt`] only if every member works, and none can read the changes.
     fn watch(&mut self, range: KeyRange, after: ChangePosition) -> Result<Page, Failure>;
+
+    /// Returns one page of the batches that are not keys.
+    fn batches(&mut self, read: LogChanges) -> Result<BatchPage, Failure>;
 
     fn status(&mut self) -> Result<Status, Failure>;
 
@@ -145,11 +152,7 @@ impl Remote {
         {
             return Ok(page);
         }
-        // One node's corruption says nothing about the other nodes.
-        self.call(Request::Watch(watch.clone())).map_err(|failure| Failure {
-            code: failure.code.filter(|code| *code != ErrorCode::Corrupt),
-            ..failure
-        })
+        self.call(Request::Watch(watch.clone())).map_err(of_one_node)
     }
 }
 
@@ -166,6 +169,11 @@ impl Cluster for Remote {
             Response::Events { upto, more, events } => Ok(Page { events, upto, more }),
             other => Err(unexpected(&other)),
         }
+    }
+
+    fn batches(&mut self, read: LogChanges) -> Result<BatchPage, Failure> {
+        let page = self.runtime.block_on(read_batches(&self.client, LogRequest::Changes(read)));
+        page.map_err(|error| of_one_node(error.into()))
     }
 
     fn status(&mut self) -> Result<Status, Failure> {
@@ -207,6 +215,11 @@ impl Cluster for Remote {
         let saved = self.runtime.block_on(save(&self.client, bulk.after_login(), options, to))?;
         Ok(saved.header)
     }
+}
+
+/// Removes the code `Corrupt`, because one node's corruption says nothing about the other nodes.
+fn of_one_node(failure: Failure) -> Failure {
+    Failure { code: failure.code.filter(|code| *code != ErrorCode::Corrupt), ..failure }
 }
 
 /// Returns the oldest revision after which a watch can start, given a node's oldest readable

@@ -64,6 +64,7 @@ impl Worker for Keeper {
             let latest_ms = state.restorable()?.time_ms.min(now_ms);
             policy::expired(state.catalog(), &doubtful, latest_ms.saturating_sub(keep_ms))
         });
+        let expired_gap = keep_ms.and_then(|_| state.catalog().expired_log_gap());
         drop(state);
 
         if let Some(base) = base {
@@ -74,6 +75,9 @@ impl Worker for Keeper {
             self.deleting = self.check_alone(expired.anchor)?.then_some(expired);
         } else if let Some(expired) = self.deleting.take() {
             self.delete(expired)?;
+        } else if let Some(gap) = expired_gap {
+            self.shared.store.delete(&Note::LogGap(gap).name(self.shared.cluster))?;
+            self.shared.state.lock().remove_log_gap(gap);
         } else {
             return Ok(Step::Idle);
         }

@@ -117,6 +117,11 @@ const METRICS: &[Metric] = &[
         value: |it| Some(it.state.counters.history_losses),
     },
     Metric {
+        name: "log_losses_total",
+        help: "Gaps in single logs, whose messages were discarded before the agent read them.",
+        value: |it| Some(it.state.counters.log_losses),
+    },
+    Metric {
         name: "object_losses_total",
         help: "Times that a listing lacked objects which the archive needs.",
         value: |it| Some(it.state.counters.object_losses),

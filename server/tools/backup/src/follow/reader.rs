@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ctl::connect::escaped;
 use ctl::date;
 use ctl::outcome::{Exit, Failure};
 use ctl::timing::CURSOR_INTERVAL;
@@ -25,9 +26,9 @@ use super::recorder::{Feed, Recorder};
 use super::shared::{Role, STALL_MS, Shared};
 use super::spool::Sealed;
 use super::worker::{Fault, Step, Worker};
-use crate::catalog::Base;
+use crate::catalog::{Base, GapNote, Note};
 use crate::format::BackupError;
-use crate::format::changes::{ChangeError, ChangeReader};
+use crate::format::changes::{ChangeError, ChangeReader, LogGap};
 use crate::offsets::Tracker;
 use crate::store::store_failure;
 use crate::stored;
@@ -354,6 +355,17 @@ impl<C: Cluster> Reader<C> {
     }
 
     fn read(&mut self, now_ms: u64) -> Result<(), ReadError> {
+        if self.recorder.as_ref().and_then(Recorder::next_log_read).is_none() {
+            self.read_feed(now_ms)?;
+        }
+        let recorder = self.recorder.as_mut().expect("a run has started");
+        let Some(read) = recorder.next_log_read() else { return Ok(()) };
+        let page = self.cluster.batches(read.clone())?;
+        recorder.logs.find_forgotten(&mut self.cluster, &page)?;
+        recorder.record_batches(&read, page).map_err(ReadError::Broken)
+    }
+
+    fn read_feed(&mut self, now_ms: u64) -> Result<(), ReadError> {
         let recorder = self.recorder.as_mut().expect("a run has started");
         let (feed, after) = recorder.next_read();
         let page = self.cluster.watch(feed.range(), after)?;
@@ -399,7 +411,7 @@ impl<C: Cluster> Reader<C> {
         }
         let is_spool_empty = self.shared.spool.lock().is_empty();
         let state = self.shared.state.lock();
-        let is_flushed = is_spool_empty && state.offsets.is_empty() && !state.needs_staged_base();
+        let is_flushed = is_spool_empty && state.notes.is_empty() && !state.needs_staged_base();
         if is_flushed { Step::Finished } else { Step::Idle }
     }
 
@@ -422,7 +434,7 @@ impl<C: Cluster> Reader<C> {
                  with --at asks which clock was right",
                 change.offset()
             );
-            self.shared.state.lock().offsets.push_back(change);
+            self.shared.state.lock().notes.push_back(Note::Offset(change));
         }
     }
 
@@ -440,11 +452,25 @@ impl<C: Cluster> Reader<C> {
     }
 
     fn seal(&mut self, now_ms: u64) {
-        if let Some(sealed) = self.recorder.as_mut().and_then(|it| it.seal(self.current_ms)) {
+        let Some(recorder) = &mut self.recorder else { return };
+        let gaps = recorder.log_gaps().to_vec();
+        if let Some(sealed) = recorder.seal(self.current_ms) {
+            gaps.iter().for_each(|gap| self.report_gap(gap));
             // A step begins with a hand-over, and every path to a second file records no revision.
             assert!(self.sealed.is_none(), "the previous file has not reached the spool");
             (self.sealed, self.sealed_ms) = (Some(sealed), now_ms);
         }
+    }
+
+    fn report_gap(&self, gap: &LogGap) {
+        let (log, LogGap { first, last, .. }) = (escaped(&gap.log), gap);
+        tracing::error!(
+            "log `{log}` has discarded messages of revisions {first} to {last} before they were \
+             read: the archive has a gap in that log"
+        );
+        let mut state = self.shared.state.lock();
+        state.counters.log_losses += 1;
+        state.notes.push_back(Note::LogGap(GapNote::of(gap)));
     }
 
     /// Passes the closed file to the spool. Returns `false` if the spool is full.

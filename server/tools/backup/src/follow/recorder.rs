@@ -2,25 +2,28 @@
 //!
 //! A cluster ends every watch at the boundaries of its reserved keys, so there are three feeds. The
 //! recorder always asks for the feed that is furthest behind, and so buffers at most one page of
-//! each, plus one revision of the tree.
+//! each, plus one revision of the tree. The [batches of logs](super::logs) follow once all three
+//! feeds have passed their revisions.
 //!
 //! Invariants:
 //! - Every feed has delivered all revisions up to `recorded`, and these are in the open file or in
 //!   an earlier one.
+//! - A file has whole windows of batches, and so every gap that begins in its revisions.
 //! - Each file starts with the revision after the last one of the previous file.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use protocol::{ChangePosition, Event, KeyRange};
+use protocol::{BatchPage, ChangePosition, Event, KeyRange, LogChanges};
 use state::RESERVED_KEYS;
 
 use super::cluster::Page;
 use super::leases::Leases;
+use super::logs::{Appended, LogFeed, Window};
 use super::spool::Sealed;
 use super::znodes;
 use crate::catalog::ChangeFile;
-use crate::format::changes::{Change, ChangeHeader, ChangeWriter, Stamp};
+use crate::format::changes::{Change, ChangeHeader, ChangeWriter, LogGap, Stamp};
 use crate::format::{KeyRecord, is_excluded};
 use crate::import::marker_key;
 
@@ -40,6 +43,7 @@ pub(super) struct Recorder {
     /// The highest fencing token that is known.
     pub(super) token: u64,
     feeds: [Buffer; 3],
+    pub(super) logs: LogFeed,
     writer: ChangeWriter,
     /// The last revision of the previous file.
     sealed: u64,
@@ -50,7 +54,7 @@ pub(super) struct Recorder {
     /// The times of the open file's first revision, and of revision `recorded`.
     first_ms: Option<u64>,
     last_ms: u64,
-    /// The time of the last event.
+    /// The time of the last event or batch, or 0 if it is unknown.
     event_ms: u64,
 }
 
@@ -84,13 +88,14 @@ impl Recorder {
             leases: Leases::default(),
             token: 0,
             feeds: buffers_after(after),
+            logs: LogFeed::after(after),
             writer: ChangeWriter::default(),
             sealed: after,
             recorded: after,
             begun: after,
             first_ms: None,
             last_ms: after_ms,
-            event_ms: 0,
+            event_ms: after_ms,
         }
     }
 
@@ -121,7 +126,19 @@ impl Recorder {
 
     /// Whether every change has been recorded that existed when [`Feed::Keys`] was last read.
     pub(super) fn is_caught_up(&self) -> bool {
-        self.next_read().0 == Feed::Keys && !self.feeds[Feed::Keys as usize].more
+        self.next_read().0 == Feed::Keys
+            && !self.feeds[Feed::Keys as usize].more
+            && self.next_log_read().is_none()
+    }
+
+    /// The gaps in logs that the open file records.
+    pub(super) fn log_gaps(&self) -> &[LogGap] {
+        &self.writer.gaps
+    }
+
+    /// Returns the request for batches that must precede the next read of a feed, if any.
+    pub(super) fn next_log_read(&self) -> Option<LogChanges> {
+        self.logs.next_read(self.next_read().1.revision)
     }
 
     /// Returns the feed to read next, and the position to read it from.
@@ -143,19 +160,38 @@ impl Recorder {
         let buffer = &mut self.feeds[feed as usize];
         buffer.events.extend(page.events);
         (buffer.upto, buffer.more) = (page.upto.max(buffer.upto), page.more);
+        self.write(Window::default())
+    }
 
-        let (slowest, ChangePosition { revision: whole, changes }) = self.next_read();
-        while let Some(revision) = self.next_revision().filter(|next| *next <= whole) {
+    /// Records the response to [`Recorder::next_log_read`]. Fails like [`Recorder::record`].
+    pub(super) fn record_batches(
+        &mut self,
+        read: &LogChanges,
+        page: BatchPage,
+    ) -> Result<(), String> {
+        self.logs.record(read, page, &self.excluded)?.map_or(Ok(()), |window| self.write(window))
+    }
+
+    /// Writes the revisions that are complete. `window` has their batches.
+    fn write(&mut self, mut window: Window) -> Result<(), String> {
+        window.gaps.drain(..).for_each(|gap| self.add_gap(gap));
+        let whole = self.logs.upto;
+        while let Some(revision) = self.next_revision(&window).filter(|next| *next <= whole) {
             self.write_keys(Feed::Keys, revision);
             self.write_keys(Feed::Users, revision);
             self.write_tree(revision)?;
+            // The conversion of a batch deletes its keys, and this puts the same keys again.
+            if let Some(appended) = window.revisions.remove(&revision) {
+                self.write_batches(revision, appended);
+            }
             self.commit(revision);
         }
         if whole > self.recorded {
             self.commit(whole);
         }
         // A range delete can have millions of events, which are far smaller once encoded.
-        if slowest == Feed::Keys && changes > 0 {
+        let (slowest, upto) = self.next_read();
+        if slowest == Feed::Keys && upto.revision == whole && upto.changes > 0 {
             self.write_keys(Feed::Keys, whole + 1);
         }
         Ok(())
@@ -167,6 +203,7 @@ impl Recorder {
         let first_ms = self.first_ms.take()?;
         if self.is_within_revision() {
             (self.feeds, self.begun) = (buffers_after(self.recorded), self.recorded);
+            self.logs.abandon();
         }
         let (first, last, last_ms) = (self.sealed + 1, self.recorded, self.last_ms);
         let (cluster, token, excluded) = (self.cluster, self.token, self.excluded.clone());
@@ -180,8 +217,27 @@ impl Recorder {
         Some(Sealed { file, current_ms, contents: contents.into() })
     }
 
-    fn next_revision(&self) -> Option<u64> {
-        self.feeds.iter().filter_map(|feed| Some(feed.events.front()?.revision)).min()
+    fn next_revision(&self, window: &Window) -> Option<u64> {
+        let events = self.feeds.iter().filter_map(|feed| Some(feed.events.front()?.revision));
+        events.chain(window.revisions.keys().next().copied()).min()
+    }
+
+    /// Adds a gap to the open file, or extends the gap that the file has in that log.
+    fn add_gap(&mut self, gap: LogGap) {
+        match self.writer.gaps.iter_mut().find(|it| it.id == gap.id && it.log == gap.log) {
+            Some(it) => {
+                (it.position, it.last) = (it.position.max(gap.position), it.last.max(gap.last))
+            }
+            None => self.writer.gaps.push(gap),
+        }
+    }
+
+    fn write_batches(&mut self, revision: u64, Appended { time_ms, records }: Appended) {
+        self.event_ms = self.event_ms.max(time_ms);
+        self.begin(revision, String::new());
+        for record in records {
+            self.writer.push(&Change::Put(record));
+        }
     }
 
     fn take_event(&mut self, feed: Feed, revision: u64) -> Option<Event> {
@@ -222,8 +278,10 @@ impl Recorder {
 
     fn commit(&mut self, revision: u64) {
         self.writer.commit();
-        (self.recorded, self.last_ms) = (revision, self.event_ms);
-        self.first_ms.get_or_insert(self.event_ms);
+        // A run can begin with revisions that have neither an event nor a batch.
+        let time_ms = if self.event_ms == 0 { self.logs.time_ms } else { self.event_ms };
+        (self.recorded, self.last_ms) = (revision, time_ms);
+        self.first_ms.get_or_insert(time_ms);
     }
 }
 

@@ -15,8 +15,7 @@ use super::policy::Settings;
 use super::spool::Spool;
 use super::worker::Fault;
 use crate::archive;
-use crate::catalog::{Base, Catalog, ChangeFile, Object, Point};
-use crate::offsets::OffsetChange;
+use crate::catalog::{Base, Catalog, ChangeFile, GapNote, Note, Object, Point};
 use crate::stored::Stored;
 
 /// How long an upload may be missing from a listing before the object counts as lost.
@@ -83,8 +82,8 @@ pub(super) struct State {
     pub(super) base_pin: Option<u64>,
     /// The revision of a base that has been read, but not yet uploaded.
     pub(super) staged_base: Option<u64>,
-    /// The changes of the clock offset that wait for their upload, oldest first.
-    pub(super) offsets: VecDeque<OffsetChange>,
+    /// The notes that wait for their upload, oldest first.
+    pub(super) notes: VecDeque<Note>,
     /// Whether the store has rejected an agent that it has never accepted.
     pub(super) is_rejected: bool,
     /// The bases that await their deep verification, oldest first.
@@ -105,6 +104,7 @@ pub(super) struct Counters {
     pub(super) uploaded_bytes: u64,
     pub(super) deleted_objects: u64,
     pub(super) history_losses: u64,
+    pub(super) log_losses: u64,
     pub(super) object_losses: u64,
     pub(super) verification_failures: u64,
     pub(super) cluster_errors: u64,
@@ -180,7 +180,7 @@ impl State {
             fresh_start: None,
             base_pin: None,
             staged_base: None,
-            offsets: VecDeque::new(),
+            notes: VecDeque::new(),
             is_rejected: false,
             unverified: VecDeque::new(),
             failed: Vec::new(),
@@ -299,6 +299,11 @@ impl State {
             Object::Changes(file) => !changes.iter().any(|it| name(it) == name(file)),
         });
         self.update();
+    }
+
+    /// Notes that retention has deleted the note of a gap.
+    pub(super) fn remove_log_gap(&mut self, gap: GapNote) {
+        self.catalog.remove_log_gap(gap);
     }
 
     /// Counts a failed step, and returns the failure if it ends the agent.

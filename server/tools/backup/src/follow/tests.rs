@@ -21,6 +21,7 @@ use crate::format::Record;
 use crate::point::{WallTime, Wanted};
 
 mod chains;
+mod logs;
 mod model;
 mod unreadable;
 

@@ -1,5 +1,5 @@
-//! The worker that moves change files from the spool to the store, in order. A change of the clock
-//! offset goes first, so that no time in the store is read without it.
+//! The worker that moves change files from the spool to the store, in order. Notes go first, so
+//! that no listing shows a file without its clock offset or its gaps.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use objects::{Error, Store};
 use super::shared::Shared;
 use super::spool::Sealed;
 use super::worker::{Fault, Step, Worker};
-use crate::catalog::{Note, Object};
+use crate::catalog::Object;
 use crate::format::BackupError;
 use crate::format::changes::{ChangeError, ChangeReader};
 
@@ -21,10 +21,10 @@ impl Worker for Uploader {
     fn step(&mut self, now_ms: u64) -> Result<Step, Fault> {
         let Shared { cluster, store, state, spool, .. } = &*self.0;
         let front = spool.lock().front().map_err(|error| self.0.disk_fault(&error))?;
-        let offset = state.lock().offsets.front().copied();
-        if let Some(change) = offset {
-            store.put(&Note::Offset(change).name(*cluster), &[])?;
-            state.lock().offsets.pop_front();
+        let note = state.lock().notes.front().copied();
+        if let Some(note) = note {
+            store.put(&note.name(*cluster), &[])?;
+            state.lock().notes.pop_front();
             return Ok(Step::Busy);
         }
         let Some(Sealed { file, current_ms, contents }) = front else { return Ok(Step::Idle) };

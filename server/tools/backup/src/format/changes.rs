@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use bytes::{Buf, BufMut, Bytes};
 use protocol::KEY_BYTES_MAX;
 
-pub(crate) use self::entry::{Change, Entry, LeaseState, Stamp};
+pub(crate) use self::entry::{Change, Entry, LeaseState, LogGap, Stamp};
 use super::block::{BlockReader, write_block};
 use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, BackupError};
 
@@ -64,6 +64,8 @@ pub(crate) struct ChangeWriter {
     bytes: usize,
     /// The end of the last whole revision.
     committed: Mark,
+    /// The gaps that begin in this file.
+    pub(crate) gaps: Vec<LogGap>,
 }
 
 /// The payload of a block, and the number of entries in it.
@@ -119,6 +121,9 @@ impl ChangeWriter {
         let mut front = ChangeWriter::default();
         for lease in leases {
             front.append(|out| lease.encode(out));
+        }
+        for gap in &self.gaps {
+            front.append(|out| gap.encode(out));
         }
         write_header(header, to)?;
         let mut entries = 0;
@@ -232,7 +237,7 @@ impl<R: Read> ChangeReader<R> {
     /// Returns whether `entry` may follow the entries so far.
     fn admit(&mut self, entry: &Entry) -> bool {
         match entry {
-            Entry::Lease(_) => self.revision == 0,
+            Entry::Lease(_) | Entry::LogGap(_) => self.revision == 0,
             Entry::Change(_) => self.revision != 0,
             Entry::Revision(Stamp { revision, .. }) => {
                 let previous = std::mem::replace(&mut self.revision, *revision);

@@ -235,7 +235,8 @@ impl Plan {
         }
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
         let mut restorer =
-            LogRestorer::new(session.clone(), preflight.value_bytes_max(), preflight.args());
+            LogRestorer::new(session.clone(), preflight.value_bytes_max(), preflight.args())
+                .await?;
         let written = async {
             let mut parts = self.parts()?;
             while let Some((index, part)) = parts.next(Saved::is_written)? {
@@ -285,7 +286,9 @@ impl Plan {
                 is_equal: true,
             };
             match part {
-                Part::Batch(batch) => current.get_or_insert_with(start).check(log, &batch).await?,
+                Part::Batch(batch, _) => {
+                    current.get_or_insert_with(start).check(log, &batch).await?
+                }
                 Part::Head(_) => {
                     let mut ended = current.take().unwrap_or_else(start);
                     let has_more = ended.next().await?.is_some();

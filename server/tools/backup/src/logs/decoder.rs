@@ -12,21 +12,32 @@ use state::LogRecord;
 /// One part of a log. A log has its batches first, then one head, its cursors, and then the
 /// fingerprints of its producers.
 pub(crate) enum Part {
-    Batch(StoredBatch),
+    /// A batch, and the offset of its first message.
+    Batch(StoredBatch, u64),
     Head(Head),
-    Cursor { kind: CursorKind, name: Bytes, progress: u64 },
-    Fingerprint { name: Bytes, count: u64, fingerprint: Fingerprint },
+    Cursor {
+        kind: CursorKind,
+        name: Bytes,
+        progress: u64,
+    },
+    Fingerprint {
+        name: Bytes,
+        count: u64,
+        fingerprint: Fingerprint,
+    },
 }
 
 /// What a log stores about itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Head {
+    /// The offset from which the log continues if it has no batch.
+    pub(crate) offset: u64,
     /// The position of the last batch that was deleted, or 0.
     pub(crate) deleted: u64,
     /// The position below which all messages are trimmed, or 0.
     pub(crate) floor: u64,
     pub(crate) retention: LogRetention,
-    /// Whether the log is incomplete, because it was itself being restored.
+    /// Whether the log is incomplete, because of an unfinished restore or a gap in an archive.
     pub(crate) is_restoring: bool,
     /// Whether `deleted` is a position of an earlier log with this name.
     pub(crate) is_inherited: bool,
@@ -60,16 +71,26 @@ impl LogDecoder {
                 self.batch = Some((position, value.clone()));
                 return Ok(None);
             }
-            (LogRecord::Mark { position, time_ms }, Some((at, bytes)), _) if at == position => {
-                Part::Batch(StoredBatch { position, time_ms, bytes })
+            (LogRecord::Mark { position, time_ms, offset }, Some((at, bytes)), _)
+                if at == position =>
+            {
+                Part::Batch(StoredBatch { position, time_ms, bytes }, offset)
             }
             (
-                LogRecord::Head { deleted, floor, retention, is_restoring, is_inherited },
+                LogRecord::Head {
+                    offset,
+                    deleted,
+                    floor,
+                    retention,
+                    is_restoring,
+                    is_inherited,
+                    ..
+                },
                 None,
                 false,
             ) => {
                 self.has_head = true;
-                Part::Head(Head { deleted, floor, retention, is_restoring, is_inherited })
+                Part::Head(Head { offset, deleted, floor, retention, is_restoring, is_inherited })
             }
             (LogRecord::Cursor { kind, name, progress }, None, true) => {
                 Part::Cursor { kind, name: Bytes::copy_from_slice(name), progress }

@@ -12,11 +12,13 @@ use client::{Log, Session};
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use protocol::{ErrorCode, Fingerprint, LOG_OPERATION_BYTES, LogAction, LogRetention, StoredBatch};
+use state::RELEASE_0_2_LEVEL;
 use tokio::task::{JoinError, JoinHandle, JoinSet, yield_now};
 
 use super::check_unfinished;
 use super::decoder::{Head, Part};
 use super::split::split;
+use crate::figures::NodeFigures;
 use crate::preflight::PreflightArgs;
 
 /// The size at which a write is sent, unless the cluster's size limit is lower.
@@ -29,6 +31,8 @@ pub(crate) struct LogRestorer {
     session: Session,
     /// The cluster's size limit for a write.
     bytes_max: usize,
+    /// Whether the cluster's feature level lets a log start at any offset.
+    keeps_offsets: bool,
     args: PreflightArgs,
     current: Option<Current>,
     finishing: JoinSet<Result<(Bytes, Restore), Failure>>,
@@ -60,15 +64,21 @@ struct Current {
 /// The progress of one log's restore in the cluster.
 #[derive(Clone, Copy)]
 enum Restore {
-    NotBegun { replace: bool },
+    NotBegun { replace: bool, offset: u64 },
     Begun { id: u64 },
     Refused,
 }
 
 impl LogRestorer {
-    pub(crate) fn new(session: Session, bytes_max: usize, args: PreflightArgs) -> LogRestorer {
-        let (finishing, outcome) = Default::default();
-        LogRestorer { session, bytes_max, args, current: None, finishing, outcome }
+    pub(crate) async fn new(
+        session: Session,
+        bytes_max: usize,
+        args: PreflightArgs,
+    ) -> client::Result<LogRestorer> {
+        let level = NodeFigures::read(session.client()).await?.feature_level();
+        let keeps_offsets = level >= RELEASE_0_2_LEVEL.into();
+        let (current, finishing, outcome) = Default::default();
+        Ok(LogRestorer { session, bytes_max, keeps_offsets, args, current, finishing, outcome })
     }
 
     /// Adds a part from a [`LogDecoder`](super::LogDecoder). `replace` says whether an existing log
@@ -79,12 +89,13 @@ impl LogRestorer {
         part: Part,
         replace: bool,
     ) -> Result<(), Failure> {
-        let Part::Batch(batch) = part else { return self.add(log, part, replace).await };
+        let Part::Batch(batch, offset) = part else { return self.add(log, part, replace).await };
         let pieces = split(batch, self.bytes_max).map_err(|error| {
             Failure::failed(format!("a batch of log `{}` is malformed: {error}", escaped(&log)))
         })?;
         for piece in pieces {
-            self.add(log.clone(), Part::Batch(piece), replace).await?;
+            // Only the offset of a log's first piece is used.
+            self.add(log.clone(), Part::Batch(piece, offset), replace).await?;
         }
         Ok(())
     }
@@ -93,9 +104,15 @@ impl LogRestorer {
         if self.current.as_ref().is_some_and(|current| *current.log.name() != log) {
             self.end_log().await?;
         }
+        let offset = match part {
+            Part::Batch(_, offset) | Part::Head(Head { offset, .. }) if self.keeps_offsets => {
+                offset
+            }
+            Part::Batch(..) | Part::Head(_) | Part::Cursor { .. } | Part::Fingerprint { .. } => 0,
+        };
         let current = self.current.get_or_insert_with(|| Current {
             log: self.session.log(log),
-            restore: Restore::NotBegun { replace },
+            restore: Restore::NotBegun { replace, offset },
             in_flight: None,
             parts: Vec::new(),
             bytes: 0,
@@ -103,7 +120,7 @@ impl LogRestorer {
             head: None,
         });
         let batch_bytes = match &part {
-            Part::Batch(batch) => {
+            Part::Batch(batch, _) => {
                 current.first_batch.get_or_insert(batch.position);
                 batch.bytes.len()
             }
@@ -232,15 +249,19 @@ async fn write(
     let id = match restore {
         Restore::Refused => return Ok(restore),
         Restore::Begun { id } => id,
-        Restore::NotBegun { replace } => {
-            match log.write(vec![LogAction::BeginRestore { replace }]).await {
+        Restore::NotBegun { replace, offset } => {
+            let begin = match offset {
+                0 => LogAction::BeginRestore { replace },
+                _ => LogAction::BeginRestoreAt { replace, offset },
+            };
+            match log.write(vec![begin]).await {
                 Err(error) if error.code() == ErrorCode::NotEmpty => return Ok(Restore::Refused),
                 begun => begun.map_err(|error| explain(log.name(), error))?.0,
             }
         }
     };
     let action = |part| match part {
-        Part::Batch(StoredBatch { position, time_ms, bytes: batch }) => {
+        Part::Batch(StoredBatch { position, time_ms, bytes: batch }, _) => {
             Some(LogAction::RestoreBatch { id, position, time_ms, batch })
         }
         Part::Cursor { kind, name, progress } => {

@@ -73,6 +73,7 @@ impl Authorizer {
             | Query::Watch(_)
             | Query::Log(_)
             | Query::Logs(_)
+            | Query::Batches(_)
             | Query::Readers
             | Query::Lease(_)
             | Query::LeasePage { .. }

@@ -177,7 +177,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         // Omitted, because either read or watch permission on all keys allows listing leases.
         Query::LeasePage { .. },
         // Omitted, because only an administrator may list quotas.
-        Query::Quotas
+        Query::Quotas,
+        // Omitted, because these reads need a permission for all keys.
+        Query::Batches(_)
     ]);
     queries
 }

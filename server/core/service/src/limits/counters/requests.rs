@@ -49,7 +49,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 52] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 54] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -101,6 +101,8 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 52] = [
     (kind::LOG_CONSUME, "log_consume", None),
     (kind::LOG_PRODUCERS, "log_producers", None),
     (kind::LOG_PREVIEW, "log_preview", None),
+    (kind::LOG_SCAN, "log_scan", None),
+    (kind::LOG_CHANGES, "log_changes", None),
     (0, UNKNOWN, None),
 ];
 

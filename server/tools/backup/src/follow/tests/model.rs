@@ -9,7 +9,9 @@ use bytes::Bytes;
 use ctl::outcome::Failure;
 use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
-use protocol::{ChangePosition, ErrorCode, Event, Expiry, Item, KeyRange, LeaseStatus};
+use protocol::{
+    BatchPage, ChangePosition, ErrorCode, Event, Expiry, Item, KeyRange, LeaseStatus, LogChanges,
+};
 use state::RESERVED_KEYS;
 
 use crate::follow::cluster::{Cluster, Page, Status};
@@ -254,6 +256,11 @@ impl Cluster for Model {
             }
             Ok(Page { events, upto, more: upto.revision < world.revision() })
         })
+    }
+
+    /// The model has no logs.
+    fn batches(&mut self, _: LogChanges) -> Result<BatchPage, Failure> {
+        Ok(BatchPage::default())
     }
 
     fn status(&mut self) -> Result<Status, Failure> {

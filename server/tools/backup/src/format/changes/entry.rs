@@ -13,16 +13,22 @@ use crate::format::{AclRecord, KeyRecord, LeaseRecord, Record, ZnodeRecord};
 /// The key space of the entries that start a revision, whose keys are revisions.
 const REVISION_SPACE: u8 = 4;
 
+/// The key space of the gaps in logs, whose keys are the names of logs.
+const LOG_GAP_SPACE: u8 = 5;
+
 const DELETE_KIND: u8 = 5;
 const ZNODE_UPDATE_KIND: u8 = 6;
 const LEASE_STATE_KIND: u8 = 7;
 const REVISION_KIND: u8 = 8;
+const LOG_GAP_KIND: u8 = 9;
 
 /// One element of a change file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Entry {
     /// The state of a lease. Leases precede all revisions.
     Lease(LeaseState),
+    /// Batches that the archive lacks. Gaps precede all revisions.
+    LogGap(LogGap),
     /// The start of a revision.
     Revision(Stamp),
     /// A change in the revision that started last.
@@ -51,6 +57,19 @@ pub(crate) struct LeaseState {
     pub(crate) expires_ms: u64,
     /// A revision by which the lease had ended, or 0 if it was live.
     pub(crate) ended_revision: u64,
+}
+
+/// Batches of one log that the cluster had released before the agent read them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LogGap {
+    pub(crate) log: Bytes,
+    /// The gap concerns the logs with that name up to this ID.
+    pub(crate) id: u64,
+    /// No missing batch has a higher position.
+    pub(crate) position: u64,
+    /// The revisions of the missing batches are within `first..=last`.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
 }
 
 /// A change to one record of a backup.
@@ -88,6 +107,10 @@ impl Entry {
                     ended_revision,
                 }))
             }
+            [LOG_GAP_SPACE, LOG_GAP_KIND] => {
+                let ([id, position, first, last], log, value) = take_tagged(bytes)?;
+                value.is_empty().then_some(Entry::LogGap(LogGap { log, id, position, first, last }))
+            }
             _ => Change::decode(bytes).map(Entry::Change),
         }
     }
@@ -97,6 +120,13 @@ impl Stamp {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let key = self.revision.to_le_bytes();
         put_fields(out, [REVISION_SPACE, REVISION_KIND], &[self.time_ms], &key, &self.user);
+    }
+}
+
+impl LogGap {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let numbers = [self.id, self.position, self.first, self.last];
+        put_fields(out, [LOG_GAP_SPACE, LOG_GAP_KIND], &numbers, &self.log, &[]);
     }
 }
 

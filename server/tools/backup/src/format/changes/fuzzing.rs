@@ -12,7 +12,9 @@ pub fn changes_decode(data: &[u8]) {
     if first % 2 == 1 {
         fix_checksums_after(HEADER_BYTES, &mut file);
     }
-    let Ok((header, entries)) = read(&file) else { return };
+    let Ok((header, mut entries)) = read(&file) else { return };
+    // A reader accepts leases and gaps in any order, but the writer puts the leases first.
+    entries.sort_by_key(|entry| !matches!(entry, Entry::Lease(_)));
     let again = read(&write(&header, &entries)).expect("a freshly written file is valid");
     assert_eq!(again, (header, entries));
 }
@@ -31,6 +33,7 @@ pub(crate) fn write(header: &ChangeHeader, entries: &[Entry]) -> Vec<u8> {
     for entry in entries {
         match entry {
             Entry::Lease(lease) => leases.push(*lease),
+            Entry::LogGap(gap) => writer.gaps.push(gap.clone()),
             Entry::Revision(stamp) => writer.begin(stamp),
             Entry::Change(change) => writer.push(change),
         }

@@ -1,0 +1,260 @@
+//! Reads the batches in the extents of logs, for backups.
+//!
+//! Batches never change, and their revisions ascend within a log, so a read at an old revision
+//! needs no history. It can, however, find that the leader has released the batches, and must
+//! report that.
+
+use bytes::Bytes;
+use protocol::{
+    BackupBatch, BatchPage, Error, ErrorCode, LogBatches, LogChanges, LogPlace, LogResponse,
+    LogScan, StoredBatch,
+};
+use state::{BatchInfo, LogRecord, LogValue, StoredLog, ValueContent, ValueRef};
+
+use super::fetch::{Fetch, Partial};
+use super::page::Page;
+use super::{Reply, STEP_COST_MAX, Step, Usage, View, revision_error};
+use crate::api::op_result::OpResult;
+
+/// The work of finding the first requested batch of a log, in the unit of [`STEP_COST_MAX`].
+const LOG_COST: usize = 16;
+/// With more recently appended logs than this, a read of changes visits all logs in order.
+const SORTED_LOGS_MAX: usize = 2_048;
+
+/// A read of batches for a backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum BatchQuery {
+    Scan(LogScan),
+    Changes(LogChanges),
+}
+
+/// A page whose values are not unpacked yet.
+#[derive(Debug)]
+pub(super) struct UnfinishedBatches {
+    page: BatchPage,
+    /// The page has the batches of the revisions `after + 1..=revision`.
+    after: u64,
+    revision: u64,
+    pub(super) values: Vec<PageValue>,
+}
+
+/// A stored value, which holds one or more batches.
+#[derive(Debug)]
+pub(super) struct PageValue {
+    /// The index of the log in the page, and the position from which that log is read.
+    log: usize,
+    position: u64,
+    content: ValueContent,
+    pub(super) bytes: Bytes,
+}
+
+/// Fills one page.
+struct Collector<'a> {
+    view: View<'a>,
+    size: Page,
+    batches: UnfinishedBatches,
+}
+
+impl View<'_> {
+    /// Reads one page of batches.
+    pub(super) fn read_batches(
+        &self,
+        query: &BatchQuery,
+        usage: &mut Usage,
+    ) -> Result<Step<Reply>, Error> {
+        let Collector { size, batches, .. } = match query {
+            BatchQuery::Scan(scan) => {
+                let revision = self.state.readable(scan.revision);
+                let revision = revision.map_err(|error| revision_error(&error))?;
+                usage.pin = Some(revision);
+                let mut collector = Collector::new(*self, 0, revision);
+                collector.scan(scan)?;
+                collector
+            }
+            BatchQuery::Changes(changes) => {
+                // Older revisions may be compacted: only the release of extents limits this read.
+                let newest = self.state.readable(changes.revision.max(self.state.revision()));
+                newest.map_err(|error| revision_error(&error))?;
+                let mut collector = Collector::new(*self, changes.after, changes.revision);
+                collector.changes(&changes.from);
+                collector
+            }
+        };
+        usage.spend(size.cost);
+        Ok(match size.into_missing(self.reader) {
+            None => Step::Done(Reply::Result(batches.finish()?)),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Batches(batches), missing)),
+        })
+    }
+}
+
+impl UnfinishedBatches {
+    /// Unpacks the values, and keeps the requested batches.
+    ///
+    /// Requires: the values are loaded.
+    pub(super) fn finish(self) -> Result<OpResult, Error> {
+        let UnfinishedBatches { mut page, after, revision: last, values } = self;
+        for PageValue { log, position: first, content, bytes } in values {
+            let take = |BatchInfo { position, time_ms, revision, end_offset, .. }, bytes| {
+                if position >= first && after < revision && revision <= last {
+                    let batch = StoredBatch { position, time_ms, bytes };
+                    page.logs[log].batches.push(BackupBatch { revision, end_offset, batch });
+                }
+            };
+            let unpacked = content.unpack(&bytes, take);
+            unpacked.map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
+        }
+        Ok(OpResult::Log(LogResponse::Batches(page)))
+    }
+}
+
+impl<'a> Collector<'a> {
+    fn new(view: View<'a>, after: u64, revision: u64) -> Collector<'a> {
+        let page = BatchPage {
+            revision: view.state.revision(),
+            time_ms: view.state.time_ms(),
+            forgotten: view.state.forgotten_log_revision(),
+            ..BatchPage::default()
+        };
+        let batches = UnfinishedBatches { page, after, revision, values: Vec::new() };
+        Collector { view, size: Page::new(0), batches }
+    }
+
+    fn scan(&mut self, scan: &LogScan) -> Result<(), Error> {
+        let (state, revision) = (self.view.state, self.batches.revision);
+        for (index, name) in scan.logs.iter().enumerate() {
+            if !self.visit(name, 0, LOG_COST) {
+                break;
+            }
+            let Some((id, deleted)) = self.head(name) else { continue };
+            let Some(log) = state.stored_log(name, id) else {
+                let is_deleted = state.log(name).is_none_or(|log| log.id() != id);
+                if is_deleted && state.forgotten_log_revision() >= id {
+                    return Err(missed(name, revision));
+                }
+                continue;
+            };
+            let position = (deleted + 1).max(if index == 0 { scan.position } else { 0 });
+            if log.released().0 >= position {
+                return Err(missed(name, revision));
+            }
+            if !self.add(log, position, None, log.values_from(position)) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the ID and the last deleted position that a log had at the page's revision.
+    fn head(&self, name: &[u8]) -> Option<(u64, u64)> {
+        let key = LogRecord::head_key(name);
+        let item = self.view.state.get_at(&key, self.batches.revision)?;
+        let ValueRef::Inline(value) = item.value else { return None };
+        let (_, LogRecord::Head { id, deleted, .. }) = LogRecord::decode(&key, value)? else {
+            return None;
+        };
+        Some((id, deleted))
+    }
+
+    fn changes(&mut self, from: &LogPlace) {
+        let (state, after) = (self.view.state, self.batches.after);
+        // The index of recent appends changes its order between pages, so it only selects the logs.
+        let mut recent: Vec<_> = state.logs_appended_after(after).take(SORTED_LOGS_MAX).collect();
+        self.size.cost += recent.len();
+        if recent.len() < SORTED_LOGS_MAX {
+            recent.sort_unstable_by_key(|log| (log.name(), log.id()));
+            self.add_changes(recent.into_iter(), from);
+        } else {
+            self.add_changes(state.stored_logs(&from.log), from);
+        }
+    }
+
+    fn add_changes(&mut self, logs: impl Iterator<Item = StoredLog<'a>>, from: &LogPlace) {
+        let (after, start) = (self.batches.after, (&from.log[..], from.id));
+        for log in logs.skip_while(|log| (log.name(), log.id()) < start) {
+            let is_changed = log.last_revision() > after && log.id() <= self.batches.revision;
+            if !self.visit(log.name(), log.id(), if is_changed { LOG_COST } else { 1 }) {
+                return;
+            }
+            if !is_changed {
+                continue;
+            }
+            let position = if (log.name(), log.id()) == start { from.position } else { 0 };
+            let missed = Some(log.released()).filter(|it| it.0 >= position && it.1 > after);
+            let is_whole = match position {
+                0 => self.add(log, 0, missed, log.values_after(after)),
+                _ => self.add(log, position, missed, log.values_from(position)),
+            };
+            if !is_whole {
+                return;
+            }
+        }
+    }
+
+    /// Charges the work for a log. If the page has done enough work, ends it before that log
+    /// instead, and returns false.
+    fn visit(&mut self, name: &[u8], id: u64, cost: usize) -> bool {
+        if self.size.cost >= STEP_COST_MAX {
+            self.end_before(name, id, 0);
+            return false;
+        }
+        self.size.cost += cost;
+        true
+    }
+
+    /// Adds the `values` of a log that may have batches of the page's revisions. Returns false if
+    /// the page ends before the last of them.
+    fn add(
+        &mut self,
+        log: StoredLog<'a>,
+        position: u64,
+        missed: Option<(u64, u64)>,
+        values: impl Iterator<Item = LogValue<'a>>,
+    ) -> bool {
+        let (index, revision) = (self.batches.page.logs.len(), self.batches.revision);
+        let (name, id, mut next) = (Bytes::copy_from_slice(log.name()), log.id(), position);
+        self.size.reserve(LogBatches::OVERHEAD_BYTES + name.len());
+        self.batches.page.logs.push(LogBatches { log: name, id, missed, batches: Vec::new() });
+        for value in values {
+            let ValueContent { last, batches } = value.content;
+            if last.revision > revision && batches == 1 {
+                break;
+            }
+            let (count, bytes) = (batches as usize, value.item.value_bytes as usize);
+            let has_time = self.size.cost < STEP_COST_MAX || self.size.is_empty();
+            if !(has_time && self.size.try_add(count * BackupBatch::OVERHEAD_BYTES + bytes)) {
+                self.end_before(log.name(), id, next);
+                return false;
+            }
+            let bytes = self.view.load(value.key(), &value.item, false, &mut self.size);
+            let content = value.content;
+            self.batches.values.push(PageValue { log: index, position, content, bytes });
+            (self.size.cost, next) = (self.size.cost + count, last.position + 1);
+            if last.revision > revision {
+                break;
+            }
+        }
+        // Only the first entry of a page may exceed its size limit, so a log without values must
+        // count as an entry, or be left out.
+        if self.batches.values.last().is_none_or(|value| value.log < index) {
+            if missed.is_some() {
+                self.size.try_add(0);
+            } else {
+                self.batches.page.logs.pop();
+            }
+        }
+        true
+    }
+
+    fn end_before(&mut self, name: &[u8], id: u64, position: u64) {
+        self.batches.page.next = Some(LogPlace { log: Bytes::copy_from_slice(name), id, position });
+    }
+}
+
+fn missed(log: &[u8], revision: u64) -> Error {
+    let message = format!(
+        "log `{}` has discarded messages of revision {revision} before the backup could read them",
+        String::from_utf8_lossy(log)
+    );
+    Error::not_done(ErrorCode::MessagesMissed, message)
+}
