@@ -150,7 +150,7 @@ impl Logs {
         match record {
             LogsRecord::Log(log) => self.insert(Arc::new(*log)),
             LogsRecord::Producer(producer) => {
-                drop(self.set_producer(&key, producer.cursor.epoch, Some(*producer)))
+                self.set_producer(&key, producer.cursor.epoch, Some(*producer));
             }
             LogsRecord::Extent(extent) => self.push_extent(&key, *extent),
         }

@@ -641,6 +641,7 @@ impl Header {
     fn is_of_release_0_2(self) -> bool {
         matches!(self.kind, CONDITION | REQUIRE) && self.variant & TARGET_MASK == TARGET_COUNTER
             || self.kind == LOG && self.variant > LogOpcode::Merge as u8
+            || self.kind == LOG && self.variant == LogOpcode::BeginRestore as u8 && self.first() > 0
             || self.has_page_check()
     }
 

@@ -108,7 +108,7 @@ impl Logs {
                 Undo::Created => drop(self.remove(&key)),
                 Undo::Removed(log) => self.insert(log),
                 Undo::Appended(before) => self.remove_last_batch(&key, before),
-                Undo::Producer { epoch, before } => drop(self.set_producer(&key, epoch, before)),
+                Undo::Producer { epoch, before } => _ = self.set_producer(&key, epoch, before),
             }
         }
     }

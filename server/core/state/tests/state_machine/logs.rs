@@ -7,13 +7,14 @@ use protocol::{
 use state::fuzzing::harness::*;
 use state::{
     AbortReason, ApplyBudget, BatchRead, Command, Denial, EntryBuilder, EntryError, EntrySource,
-    LOG_KEYS, LOG_LEVEL, LoadedValues, Origin, Outcome, Progress, encode_command, encode_log_write,
-    open_command,
+    LOG_KEYS, LOG_LEVEL, LoadedValues, LogHold, Origin, Outcome, Progress, SUPPORTED_LEVEL,
+    encode_command, encode_log_write, open_command,
 };
 
 use crate::golden::check;
 use crate::shorthands::{abort_reason, execute, node_at, transact};
 
+mod extents;
 mod level_13;
 mod model;
 
@@ -89,9 +90,26 @@ impl Pair {
         while let Some(command) = self
             .next_merge()
             .or_else(|| self.node.state.due_log_trims(self.now_ms, b"").next().map(|it| it.1))
+            .or_else(|| {
+                let state = &self.node.state;
+                state.logs(b"", None).find_map(|log| Some(state.log_upkeep(&log, self.now_ms)?.0))
+            })
         {
             self.run(Origin::NONE, &command);
         }
+        self.release(LogHold::NONE);
+    }
+
+    fn release(&mut self, hold: LogHold) {
+        let due: Vec<_> = self.node.state.log_releases(hold, b"").filter_map(|it| it.1).collect();
+        for command in &due {
+            self.run(Origin::NONE, command);
+        }
+    }
+
+    fn raise(&mut self) {
+        self.node.raise(SUPPORTED_LEVEL);
+        self.stepping.raise(SUPPORTED_LEVEL);
     }
 
     /// Returns the position, the time and the value of each retained message.

@@ -22,6 +22,8 @@ use crate::outcome::AbortReason;
 const TASKS_MAX: u64 = 64;
 /// The number of batches that one command of the leader converts.
 pub(crate) const CONVERTED_BATCHES_MAX: usize = 2_048;
+/// A conversion also ends at this size, because a backup agent buffers all batches of a revision.
+const CONVERTED_BYTES_MAX: u64 = 32 << 20;
 /// The number of batches that an append converts, so that no producer outruns the conversion.
 const CONVERTED_PER_APPEND: usize = 4;
 
@@ -91,7 +93,14 @@ impl Execution<'_, '_> {
             value: item.value.clone(),
             spans: &[],
         });
-        let batches: Vec<_> = keys.by_ref().take(batches_max).collect();
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        while batches.len() < batches_max
+            && bytes < CONVERTED_BYTES_MAX
+            && let Some(batch) = keys.next()
+        {
+            bytes += u64::from(batch.mark.bytes);
+            batches.push(batch);
+        }
         let end = keys.next().map(|next| next.position);
         drop(keys);
         let revision = self.edit.revision();

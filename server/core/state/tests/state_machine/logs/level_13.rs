@@ -63,7 +63,7 @@ fn new_log_keeps_only_the_evidence_of_its_deleted_predecessor() {
     assert_eq!((log.deleted(), log.status().first), (last, first));
     assert_eq!((log.status().retention, log.status().producers), (LogRetention::default(), 0));
     assert_eq!(consumers(&pair), [("behind".into(), true)]);
-    assert_eq!(log_keys(&pair), 5, "the root, the head, the batch, its mark and the consumer");
+    assert_eq!(log_keys(&pair), 3, "the root, the head and the consumer");
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn fingerprint_is_listed_only_for_its_count_and_ends_with_its_producer() {
     pair.write("log", produce("p", epoch, 1));
     assert_eq!(listed(&pair)[0].1, None);
     pair.write("log", [forgetting(CursorKind::Producer, "p")]);
-    assert_eq!(log_keys(&pair), keys + 2 * 2 - 1);
+    assert_eq!(log_keys(&pair), keys - 1);
 }
 
 /// Regression: retention discarded the restored messages at once.
