@@ -223,9 +223,18 @@ impl Leader {
     }
 
     /// Returns how many bytes of new entries a commit quorum has space for, according to the free
-    /// space that each member reports.
+    /// space that each member reports. A silent peer stores nothing, so its last report cannot make
+    /// up for a member that responds.
     pub(crate) fn quorum_credit_bytes(&self, core: &Core) -> u32 {
-        self.reached_by_quorum(core, core.credit_bytes, |peer| peer.report.credit_bytes)
+        let reached = |silent_max: u32| {
+            self.reached_by_quorum(core, core.credit_bytes, |peer| {
+                let credit = peer.report.credit_bytes;
+                if peer.status(core).active { credit } else { credit.min(silent_max) }
+            })
+        };
+        // Without a responsive quorum, a lack of space is not what stops the writes.
+        let is_active = |peer: &Progress| peer.status(core).active;
+        reached(if self.reached_by_quorum(core, true, is_active) { 0 } else { u32::MAX })
     }
 
     // Proposing entries and advancing the commit index.

@@ -929,6 +929,23 @@ fn e5_leader_tracks_the_credit_of_a_quorum() {
     assert_eq!(majority_has(&mut world, [9, 0, 0]), Some(0));
 }
 
+/// Regression: the last report of a stopped follower hid that the other follower was full.
+#[test]
+fn e5_credit_of_a_silent_follower_does_not_count() {
+    let mut world = with_leader();
+    (1..=3).zip([9, 8, 0]).for_each(|(id, credit)| world.raft(id).set_credit(credit));
+    for (running, credit) in [(&[1, 2, 3][..], 8), (&[1, 3], 0)] {
+        for _ in 0..100 {
+            for id in running {
+                world.tick(*id);
+            }
+            world.settle();
+        }
+        assert_eq!(world.raft(1).quorum_credit_bytes(), Some(credit));
+        world.cut(1, 2);
+    }
+}
+
 #[test]
 fn e5_empty_entry_of_a_leader_commits_like_any_other() {
     let mut world = with_leader();
