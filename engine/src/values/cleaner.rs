@@ -73,10 +73,12 @@ pub trait ValueIndex {
     fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32);
 }
 
+/// Live values by key and location. A key can be live at several locations.
+type LiveValues = BTreeMap<(Box<[u8]>, Location), LiveValue>;
+
 /// A live value read from a log file that is being garbage-collected.
 #[derive(Debug)]
 struct LiveValue {
-    from: Location,
     value: Box<[u8]>,
     checksum: u32,
 }
@@ -143,7 +145,7 @@ struct GcRun {
     is_reading: bool,
     /// Whether the scan is blocked on the read in flight.
     needs_read: bool,
-    live: BTreeMap<Box<[u8]>, LiveValue>,
+    live: LiveValues,
     /// Total on-disk size of the values in `live`, including headers and padding.
     live_bytes: usize,
     batch: Option<Batch>,
@@ -292,12 +294,12 @@ impl Cleaner {
         let run = self.run.as_mut().expect("a run is in progress");
         let (mut batch, mut values) = (ValueBatch::default(), VecDeque::new());
         while let Some(first) = run.live.first_entry() {
-            let footprint = value_footprint(first.key().len(), first.get().value.len());
+            let footprint = value_footprint(first.key().0.len(), first.get().value.len());
             if !batch.is_empty() && batch.len() + footprint > self.batch_bytes {
                 break;
             }
             run.live_bytes -= footprint;
-            let (key, LiveValue { from, value, checksum }) = first.remove_entry();
+            let ((key, from), LiveValue { value, checksum }) = first.remove_entry();
             if !index.is_live(&key, from, checksum) {
                 continue;
             }
@@ -408,15 +410,27 @@ fn read_of(walk: &Walk, slot_bytes: u64) -> Request {
 }
 
 /// Adds a copy of `value` to `live` and returns its on-disk size, including header and padding.
-fn collect_live(
-    live: &mut BTreeMap<Box<[u8]>, LiveValue>,
-    place: Location,
-    value: StoredValue<'_>,
-) -> usize {
+fn collect_live(live: &mut LiveValues, place: Location, value: StoredValue<'_>) -> usize {
     assert!(value.start.is_multiple_of(RECORD_ALIGN_BYTES));
     let from = place.plus(value.start);
     let StoredValue { key, value, checksum, .. } = value;
-    let replaced = live.insert(key.into(), LiveValue { from, value: value.into(), checksum });
-    assert!(replaced.is_none(), "a key is live at only one location");
+    let replaced = live.insert((key.into(), from), LiveValue { value: value.into(), checksum });
+    assert!(replaced.is_none(), "a run scans each location once");
     value_footprint(key.len(), value.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the collector panicked on a deleted log and its restored copy, which share keys.
+    #[test]
+    fn key_can_be_live_at_two_locations() {
+        let mut live = LiveValues::new();
+        for slot in [1, 2] {
+            let value = StoredValue { start: 0, key: b"key", value: b"value", checksum: 7 };
+            collect_live(&mut live, Location::new(slot, 4_096), value);
+        }
+        assert!(live.keys().map(|(_, from)| from.slot()).eq([1, 2]));
+    }
 }
