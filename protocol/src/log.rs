@@ -20,6 +20,7 @@ mod batch;
 mod fingerprint;
 mod name;
 mod response;
+mod stored_batch;
 
 pub use action::{CursorKind, LogAction, LogOperation, LogRetention, RetentionChange};
 pub use backup::{BackupBatch, BatchPage, LogBatches, LogChanges, LogPlace, LogScan};
@@ -30,7 +31,8 @@ pub use batch::{
 pub use fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
 use name::check_log_name;
 pub use name::{LOG_NAME_BYTES_MAX, is_log_name};
-pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, ProducerStatus, StoredBatch};
+pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, ProducerStatus};
+pub use stored_batch::StoredBatch;
 
 /// The maximum number of consumers of one log.
 pub const LOG_CONSUMERS_MAX: u64 = 1_000;

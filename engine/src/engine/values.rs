@@ -28,7 +28,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Limits the value cache and the segment cache to `bytes_max` together, and chooses the
-    /// segments to keep in memory. `live_bytes` returns the bytes of current values in a log file.
+    /// segments to keep in memory. `live_bytes` returns the bytes of the current values in a log
+    /// file that are worth caching.
     ///
     /// The value cache holds values that clients have read, so it has priority. Each call evicts a
     /// bounded amount from it. Call this about ten times a second.

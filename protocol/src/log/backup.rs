@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::response::StoredBatch;
+use super::stored_batch::StoredBatch;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 
 /// Reads the batches that some logs had at a revision, and pins that revision like a scan.

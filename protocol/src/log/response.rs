@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::action::LogRetention;
 use super::backup::BatchPage;
 use super::fingerprint::Fingerprint;
+use super::stored_batch::StoredBatch;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::{PROTOCOL_VERSION, frame, kind};
 
@@ -56,20 +57,7 @@ pub struct LogPage {
     pub batches: Vec<StoredBatch>,
 }
 
-/// A batch with its place in a log.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StoredBatch {
-    /// The position of the last message.
-    pub position: u64,
-    /// The time of the last message, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// The encoded [`Batch`](crate::Batch).
-    pub bytes: Bytes,
-}
-
-/// The extent, retention and consumers of a log.
-///
-/// A count that starts within a merged batch is interpolated, and may be off by a part of that batch.
+/// The size, retention and consumers of a log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogStatus {
     /// The log's name.
@@ -201,30 +189,6 @@ impl LogResponse {
             }
             LogResponse::Batches(page) => page.encode_body(out),
         });
-    }
-}
-
-impl StoredBatch {
-    /// The encoded size of the fields other than the batch, in bytes.
-    pub const OVERHEAD_BYTES: usize = 20;
-
-    /// Returns the size of the batch in a page, in bytes.
-    pub fn encoded_bytes(&self) -> usize {
-        StoredBatch::OVERHEAD_BYTES + self.bytes.len()
-    }
-
-    pub(super) fn encode_body(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.position);
-        out.put_u64_le(self.time_ms);
-        put_bytes(out, &self.bytes);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<StoredBatch, DecodeError> {
-        Ok(StoredBatch {
-            position: reader.u64("position")?,
-            time_ms: reader.u64("time_ms")?,
-            bytes: reader.bytes("batch")?,
-        })
     }
 }
 

@@ -164,8 +164,8 @@ fn write_is_idempotent_in_a_session_behind_an_advance_or_if_repeating_is_harmles
 
 #[test]
 fn unknown_action_or_start_is_rejected() {
-    let action = [&[0; 28][..], b"\x01\0\0\0\x01\0\0\0l\x0f"].concat();
-    let error = DecodeError::BadField { field: "log operation", value: 15 };
+    let action = [&[0; 28][..], b"\x01\0\0\0\x01\0\0\0l\xff"].concat();
+    let error = DecodeError::BadField { field: "log operation", value: 255 };
     assert_eq!(LogRequest::decode(kind::LOG_WRITE, action.into()), Err(error));
     let start = Bytes::from_static(b"\x01\0\0\0l\0\0\0\0\0\0\0\0\x04\0");
     let error = DecodeError::BadField { field: "start", value: 4 };

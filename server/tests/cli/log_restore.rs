@@ -105,7 +105,7 @@ fn node_with_logs() -> Node {
 fn assert_copied(source: &Node, target: &Node) {
     let expected = contents(source);
     let counts: Vec<_> = expected.iter().map(|log| log.messages.len()).collect();
-    assert_eq!(counts, [0, 12, 1_100, 3]);
+    assert_eq!(counts, [0, 12, 3, 1_100]);
     assert!(contents(target) == expected, "the logs differ");
     assert_eq!(target.text(&["range"]), "city\tBerlin\n");
     with_client(target, async |client| {

@@ -28,7 +28,7 @@ const ROUND_BATCHES_MAX: usize = 4_096;
 const SWEEP_PAUSE_US: u64 = 60_000_000;
 /// Every trimmed extent is held for this long, so that a backup that has just begun on another node
 /// can report its revision.
-const HOLD_US: u64 = 1_000_000;
+const HOLD_US: u64 = 500_000;
 /// Trimmed extents are held up to this size, or up to the size of all retained ones.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 

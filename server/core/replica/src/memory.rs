@@ -151,7 +151,7 @@ impl MemoryBudget {
         self.peer_maxima = self.members.maxima(cx);
         self.check_fullness();
         if !is_replaying || self.cache_bytes > self.cache_bytes_max() {
-            cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
+            cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.cacheable_bytes(slot));
         }
         drop(state);
         if self.limits != MemoryLimits::NONE {
@@ -237,7 +237,7 @@ impl MemoryBudget {
         };
         format!(
             "no memory for new data on {node}: keys, sessions and locks use {}, and may use {} of \
-             {limit}; delete keys, or raise --memory-max or the memory limit",
+             {limit}; trim logs, delete keys, or raise --memory-max or the memory limit",
             size(self.state.keys + self.state.other),
             size(bytes_max),
         )
@@ -314,7 +314,7 @@ impl MemoryBudget {
                 bytes = self.state.keys + self.state.other,
                 limit_bytes = self.limits.limit_bytes,
                 "keys, sessions and locks are near the memory limit, so the cluster rejects new \
-                 data; delete keys, or raise --memory-max or the memory limit"
+                 data; trim logs, delete keys, or raise --memory-max or the memory limit"
             ),
             (true, false) => tracing::info!("memory for new data is available again"),
             (false, false) | (true, true) => {}

@@ -231,7 +231,7 @@ pub(crate) fn refuses_growth(raft: &Raft, engine: &Engine<impl Disk>) -> bool {
 
 /// Whether this leader or a majority is short of disk space.
 pub(crate) fn is_short_of_space(raft: &Raft, engine: &Engine<impl Disk>) -> bool {
-    engine.space_level() != SpaceLevel::Plenty || refuses_growth(raft, engine)
+    !has_space_for_history(engine) || refuses_growth(raft, engine)
 }
 
 /// Whether history may use disk space. Replicating new entries has priority.
@@ -305,7 +305,7 @@ fn can_free(cx: &Context<'_, impl Disk, impl Outbox>, oversize_bytes: u64) -> bo
     relief_bytes(cx, true) + oversize_bytes >= cx.engine.meta().slot_bytes
 }
 
-/// Returns a lower bound on how many bytes of log files this node can free without deleting current
+/// Returns about how many bytes of log files this node can free without deleting current
 /// data. `compacts` says whether the leader would compact the window for that.
 fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>, compacts: bool) -> u64 {
     let (state, slot_bytes) = (cx.state.read(), cx.engine.meta().slot_bytes);
@@ -318,7 +318,8 @@ fn relief_bytes(cx: &Context<'_, impl Disk, impl Outbox>, compacts: bool) -> u64
     };
     // Garbage collection gains at least a third of a file that is at most two thirds live.
     let dead = with_live_max(0);
-    dead + (with_live_max(slot_bytes / 3 * 2) - dead) / 3
+    // The leader releases all trimmed extents while space is short.
+    dead + (with_live_max(slot_bytes / 3 * 2) - dead) / 3 + state.held_log_bytes()
 }
 
 /// Whether it is worth taking checkpoints early. The engine must want the space, and two

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{CachePolicy, Engine, Location, ReadError, ValueRequest};
 use raft::{Batch, Kind, Lane, SendId};
-use state::{ComparedValue, ItemRef, LoadedValues, LogValueRead, State};
+use state::{ComparedValue, ItemRef, LOG_KEYS, LoadedValues, LogValueRead, State};
 
 use self::superseded::SupersededValues;
 use crate::context::{Context, Requester};
@@ -91,11 +91,14 @@ pub(crate) enum FeedReader {
 
 impl Purpose {
     /// Chooses whether the values of this read are cached. Client reads are cached because they
-    /// tend to repeat; large scans have a smaller allowance. No other read is cached; for
-    /// example, a compare-and-set is about to overwrite the value that it reads.
+    /// tend to repeat; large scans have a smaller allowance, and large pages of logs have none. No
+    /// other read is cached; for example, a compare-and-set is about to overwrite the value that it
+    /// reads.
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
+        let is_log = wanted.first().is_some_and(|first| first.key.starts_with(LOG_KEYS));
         match self {
+            Purpose::Fetch(..) if is_log && bytes >= SCAN_BYTES_MIN => CachePolicy::Once,
             Purpose::Fetch(..) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => CachePolicy::Again,
             Purpose::Fetch(..) => CachePolicy::Scan,
             Purpose::Compare(_)

@@ -30,6 +30,7 @@ use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::api::watch_policy::WatchPolicy;
 
+mod batch_page;
 mod count;
 mod errors;
 mod events;

@@ -179,6 +179,17 @@ impl Cluster {
         self.replace_service(id);
     }
 
+    /// Restarts all nodes with the highest feature level, and waits until that is in effect.
+    pub fn upgrade(&mut self) {
+        self.nodes.settings.tuning.level_max = state::SUPPORTED_LEVEL;
+        (1..=self.services.len() as u64).for_each(|id| self.restart(id));
+        self.reconnect();
+        self.run_until(|it| {
+            let mut levels = it.services.values().map(|service| service.state().read().level());
+            levels.all(|level| level == state::SUPPORTED_LEVEL).then_some(())
+        });
+    }
+
     /// Like [`Cluster::restart`], but the node starts on an empty disk.
     pub fn wipe(&mut self, id: u64) {
         self.nodes.crash(id);

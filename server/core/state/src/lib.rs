@@ -52,6 +52,7 @@ mod outcome;
 mod packing;
 mod quota;
 mod rbac;
+mod record_kind;
 mod record_size;
 mod restore;
 mod self_check;
@@ -114,7 +115,7 @@ pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
 pub use log_view::{BatchRef, LogView, log_name_id, log_tail_keys};
 pub use logs::{
     BatchInfo, BatchRead, InvalidExtent, LogHold, LogValue, LogValueRead, PackTask, StoredLog,
-    ValueContent,
+    ValueContent, fits_extent,
 };
 pub use machine::{
     ApplyError, CursorAdvance, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask, QuotaCharge,

@@ -64,6 +64,11 @@ impl<'a> BatchRef<'a> {
         self.mark.time_ms
     }
 
+    /// Returns the time of the first batch in it.
+    fn first_time_ms(&self) -> u64 {
+        self.extent.map_or(self.mark.time_ms, Extent::first_time_ms)
+    }
+
     /// Returns the position of the first message from `position` on, and the number of messages
     /// from there on. Both are estimates within a merged batch of release 0.1.6.
     ///
@@ -142,7 +147,7 @@ impl<'a> LogView<'a> {
     /// the last one is unknown, it is at most that of the first retained batch, or `now_ms`.
     pub fn has_deleted_since(&self, time_ms: u64, now_ms: u64) -> bool {
         let deleted_ms = match self.head.deleted_ms {
-            0 => self.batch_from(0).map_or(now_ms, |batch| batch.time_ms()),
+            0 => self.batch_from(0).map_or(now_ms, |batch| batch.first_time_ms()),
             known => known,
         };
         self.head.deleted > 0 && deleted_ms >= time_ms
@@ -319,6 +324,14 @@ impl<'a> LogView<'a> {
     pub fn count_cursors(&self, kind: CursorKind) -> u64 {
         let [start, end] = self.log().cursors(kind);
         self.keys.count(&start, Some(&end))
+    }
+
+    /// Returns the deadline of the log's timer. It differs from [`LogView::due_ms`] if the split
+    /// after a trim has brought the log back within its size limit.
+    pub(crate) fn timer_ms(&self) -> Option<u64> {
+        let is_due =
+            self.head.retention.bytes > 0 && self.keys.item(&self.log().timer(0)).is_some();
+        if is_due { Some(0) } else { self.due_ms() }
     }
 
     /// Returns the cluster time from which retention must trim the log, if it ever must.

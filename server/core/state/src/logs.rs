@@ -39,11 +39,12 @@ mod release;
 mod stored;
 mod totals;
 
+pub use extent::{BatchInfo, fits_extent};
 pub(crate) use extent::{
     EXTENT_BATCHES_MAX, Extent, LARGE_BATCH_BYTES, NewBatch, is_within_limits,
 };
 pub(crate) use log::{Log, Producer};
-pub use packed::{BatchInfo, BatchRead, InvalidExtent, LogValue, ValueContent};
+pub use packed::{BatchRead, InvalidExtent, LogValue, ValueContent};
 pub use packing::{LogValueRead, PackTask};
 pub(crate) use records::{LargeValues, LogsRecord, Received, Record};
 pub use release::LogHold;
@@ -130,9 +131,8 @@ impl Logs {
         let extent = log.extents.get_mut(extent).expect("the extent was just found");
         let value = extent.values_mut().nth(value).expect("the value was just found");
         value.set_storage(ValueRef::At(to));
-        let bytes = engine::value_footprint(key.len(), value.bytes() as usize) as u64;
-        self.totals.live.subtract(from, bytes);
-        self.totals.live.add(to, bytes);
+        self.totals.count_location(Sign::Subtract, from, key.len(), value.bytes());
+        self.totals.count_location(Sign::Add, to, key.len(), value.bytes());
     }
 
     /// Adds the next record of a snapshot at `revision`.

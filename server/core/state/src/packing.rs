@@ -151,6 +151,12 @@ pub(crate) fn delta(reader: &mut Cursor<'_>, last: &mut u64) -> Result<u64, Prob
     Ok(*last)
 }
 
+pub(crate) fn put_words<const N: usize>(words: [u64; N], out: &mut Vec<u8>) {
+    for word in words {
+        out.extend_from_slice(&word.to_le_bytes());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -91,7 +91,7 @@ impl Condition {
                 "out_of_descriptors",
                 "the log files have reached the limit on open files",
                 "raise the limit (`ulimit -n`, or LimitNOFILE= in systemd), lower \
-                 --connections-max, or delete keys",
+                 --connections-max, trim logs or delete keys",
             ),
             Condition::SharedBlocks => (
                 "shared_blocks",
@@ -101,7 +101,7 @@ impl Condition {
             Condition::OutOfMemory => (
                 "out_of_memory",
                 "the memory for keys, sessions and locks is full",
-                "delete keys, or raise --memory-max or the memory limit",
+                "trim logs, delete keys, or raise --memory-max or the memory limit",
             ),
             Condition::FilesMissing => (
                 "files_missing",

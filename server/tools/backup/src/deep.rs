@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use bytes::Bytes;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use objects::Store;
@@ -31,11 +30,10 @@ pub(crate) enum Verdict {
 }
 
 /// Passes on the records that must be equal on both sides. Leases are left out, because each side
-/// has observed them at other times, and so are the logs in which the changes have a gap.
+/// has observed them at other times.
 struct Comparable<'a, F> {
     next: F,
     excluded: &'a Excluded,
-    gaps: &'a BTreeSet<Bytes>,
     leases: BTreeSet<i64>,
 }
 
@@ -65,25 +63,36 @@ fn compare(archive: &Archive, plan: &Plan, base: Base) -> Result<Verdict, ReadEr
     let mut fold = Fold::start(stored, plan, &archive.workspace, None)?;
     let (mut records, mut excluded) = (stored.base(base)?, fold.excluded.clone());
     excluded.0.extend(records.excluded.iter().cloned());
-    let gaps = fold.logs_with_gaps().cloned().collect();
-    let mut folded = Comparable::new(|| fold.next(), &excluded, &gaps);
-    let mut saved = Comparable::new(|| records.next(), &excluded, &gaps);
+    let mut folded = Comparable::new(|| fold.next(), &excluded);
+    let mut saved = Comparable::new(|| records.next(), &excluded);
+    let (mut next_folded, mut next_saved) = (folded.next()?, saved.next()?);
     let (record, problem) = loop {
-        match (folded.next()?, saved.next()?) {
+        let (record, problem) = match (&next_folded, &next_saved) {
             (None, None) => return Ok(Verdict::Equal { previous: plan.base }),
             (Some(ours), Some(theirs)) if ours == theirs => {
-                if folded.lacks_lease_of(&ours) || saved.lacks_lease_of(&ours) {
-                    break (ours, "has a lease without a record");
+                if folded.lacks_lease_of(ours) || saved.lacks_lease_of(ours) {
+                    break (ours.clone(), "has a lease without a record");
                 }
+                (next_folded, next_saved) = (folded.next()?, saved.next()?);
+                continue;
             }
             (Some(ours), Some(theirs)) if ours.position() == theirs.position() => {
-                break (ours, "differs");
+                (ours.clone(), "differs")
             }
-            (Some(ours), Some(theirs)) if ours.position() < theirs.position() => {
-                break (ours, "is only in the fold");
+            (Some(ours), theirs)
+                if theirs.as_ref().is_none_or(|it| ours.position() < it.position()) =>
+            {
+                (ours.clone(), "is only in the fold")
             }
-            (Some(ours), None) => break (ours, "is only in the fold"),
-            (_, Some(theirs)) => break (theirs, "is only in the base"),
+            (_, theirs) => {
+                (theirs.clone().expect("the fold has no lower record"), "is only in the base")
+            }
+        };
+        // A log may differ if one side has a gap in it, which only its head shows.
+        let Some(log) = log_of(&record) else { break (record, problem) };
+        let gaps = [folded.skip_log(log, &mut next_folded)?, saved.skip_log(log, &mut next_saved)?];
+        if !gaps.contains(&true) {
+            break (record, problem);
         }
     };
     Ok(Verdict::Failed(format!(
@@ -96,29 +105,41 @@ fn compare(archive: &Archive, plan: &Plan, base: Base) -> Result<Verdict, ReadEr
 }
 
 impl<'a, F: FnMut() -> Result<Option<Record>, ReadError>> Comparable<'a, F> {
-    fn new(next: F, excluded: &'a Excluded, gaps: &'a BTreeSet<Bytes>) -> Comparable<'a, F> {
-        Comparable { next, excluded, gaps, leases: BTreeSet::new() }
+    fn new(next: F, excluded: &'a Excluded) -> Comparable<'a, F> {
+        Comparable { next, excluded, leases: BTreeSet::new() }
     }
 
     fn next(&mut self) -> Result<Option<Record>, ReadError> {
         while let Some(record) = (self.next)()? {
             if let Record::Lease(lease) = record {
                 self.leases.insert(lease.id);
-            } else if !self.excluded.covers(&record) && !self.has_gap_in(&record) {
+            } else if !self.excluded.covers(&record) {
                 return Ok(Some(record));
             }
         }
         Ok(None)
     }
 
-    fn has_gap_in(&self, record: &Record) -> bool {
-        let Record::Key(record) = record else { return false };
-        LogRecord::log_of(&record.key).is_some_and(|log| self.gaps.contains(log))
+    /// Moves `next` past the records of `log`. Returns whether one of them marks it as incomplete.
+    fn skip_log(&mut self, log: &[u8], next: &mut Option<Record>) -> Result<bool, ReadError> {
+        let mut is_incomplete = false;
+        while let Some(Record::Key(it)) = next.take_if(|record| log_of(record) == Some(log)) {
+            let record = LogRecord::decode(&it.key, &it.value);
+            is_incomplete |=
+                matches!(record, Some((_, LogRecord::Head { is_restoring: true, .. })));
+            *next = self.next()?;
+        }
+        Ok(is_incomplete)
     }
 
     fn lacks_lease_of(&self, record: &Record) -> bool {
         matches!(record, Record::Key(key) if key.lease != 0 && !self.leases.contains(&key.lease))
     }
+}
+
+fn log_of(record: &Record) -> Option<&[u8]> {
+    let Record::Key(record) = record else { return None };
+    LogRecord::log_of(&record.key)
 }
 
 fn describe(record: &Record) -> String {

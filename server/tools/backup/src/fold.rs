@@ -136,11 +136,6 @@ impl Fold {
         }
     }
 
-    /// Iterates over the logs of which the change files lack batches, which may be trimmed since.
-    pub(crate) fn logs_with_gaps(&self) -> impl Iterator<Item = &Bytes> {
-        self.logs.logs_with_gaps()
-    }
-
     /// Returns the logs so far that lack messages. Their heads mark them as incomplete.
     pub(crate) fn incomplete_logs(&self) -> &[Bytes] {
         &self.logs.incomplete
@@ -149,6 +144,7 @@ impl Fold {
     /// Takes a record from the base. Returns `None` if a change replaces the record.
     fn next_from_base(&mut self) -> Result<Option<Record>, ReadError> {
         let (key, record) = self.next_base.take().expect("the caller has seen a record");
+        self.logs.observe_base(&record);
         let record = if self.changes.peek() == Some(&key) {
             None
         } else if let Record::Lease(lease) = record {
@@ -237,7 +233,7 @@ impl Reduction<'_> {
                 Entry::Lease(lease) => self.push_lease(lease, last),
                 Entry::LogGap(gap) => {
                     if gap.first <= *wanted.end() && gap.last >= *wanted.start() {
-                        self.logs.add_gap(gap);
+                        self.logs.add_gap(&gap.log, gap.id, gap.position);
                     }
                     Ok(())
                 }

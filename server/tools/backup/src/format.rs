@@ -80,6 +80,8 @@ pub(crate) struct Totals {
     pub(crate) log_keys: u64,
     /// The number of complete logs. The trailer does not have this count.
     pub(crate) logs: u64,
+    /// The number of logs that lack messages because of a gap. The trailer does not have this count.
+    pub(crate) logs_with_gaps: u64,
 }
 
 impl Totals {
@@ -97,11 +99,12 @@ impl Totals {
         self.bytes += record.bytes() as u64;
         if self.is_log_key(&record.key) {
             self.log_keys += 1;
-            let decoded = LogRecord::decode(&record.key, &record.value);
-            self.logs += u64::from(matches!(
-                decoded,
-                Some((_, LogRecord::Head { is_restoring: false, .. }))
-            ));
+            if let Some((_, LogRecord::Head { is_restoring, floor, .. })) =
+                LogRecord::decode(&record.key, &record.value)
+            {
+                self.logs += u64::from(!is_restoring);
+                self.logs_with_gaps += u64::from(is_restoring && floor > 0);
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use client::{Client, KeyRange};
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
+use ctl::output::notice;
 use protocol::{ErrorCode, LogAction, LogStatus};
 use tokio::task::JoinSet;
 
@@ -59,7 +60,7 @@ pub(crate) async fn delete_all(client: &Client) -> Result<(), Failure> {
 pub(crate) fn check_unfinished(name: &[u8], args: PreflightArgs) -> Result<(), Failure> {
     args.check_incomplete(&format!(
         "log `{}` is incomplete, because it was itself being restored when the backup was saved, \
-         or because the archive has a gap in it",
+         or because it discarded messages before they were saved",
         escaped(name)
     ))
 }
@@ -96,4 +97,12 @@ pub(crate) async fn require_support(
         }
         _ => Ok(()),
     }
+}
+
+/// Tells the user that a restore leaves out an incomplete log.
+pub(crate) fn note_omitted(name: &[u8]) {
+    notice(&format!(
+        "note: log `{}` is incomplete in the backup, and is not restored",
+        escaped(name)
+    ));
 }

@@ -7,9 +7,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use client::{BulkClient, Client, KeyRange, RangeItem, RangePage, Scan};
-use ctl::connect::{ConnectArgs, unexpected};
+use ctl::connect::{ConnectArgs, escaped, unexpected};
 use ctl::outcome::{Exit, Failure};
-use ctl::output::OutputArgs;
+use ctl::output::{OutputArgs, notice};
 use ctl::tree::Tree;
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use state::{RELEASE_0_2_LEVEL, RESERVED_KEYS};
@@ -31,6 +31,8 @@ const PERMISSION_HINT: &str =
     "saving a backup requires the `backup` permission: `holdfast role grant ROLE backup`";
 const PARTIAL_HINT: &str = "grant it with `holdfast role grant ROLE backup`, or pass --partial to \
     save only the keys, logs and leases";
+const GAP_HINT: &str = "retry when the log discards fewer messages and no node is short of space, \
+    or pass --allow-gaps to save everything else";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -43,6 +45,9 @@ pub(crate) struct Args {
     /// Without the `backup` permission, omit users, roles, quotas and znodes instead of failing
     #[arg(long)]
     partial: bool,
+    /// If a log discards messages before they are saved, mark it as incomplete instead of failing
+    #[arg(long)]
+    allow_gaps: bool,
     #[command(flatten)]
     plaintext: PlaintextArgs,
     #[command(flatten)]
@@ -61,6 +66,8 @@ pub(crate) struct SaveOptions<'a> {
     pub(crate) exclude: &'a [Bytes],
     /// Whether to omit what the user may not read, instead of failing.
     pub(crate) may_be_partial: bool,
+    /// Whether to mark a log that discards unread batches as incomplete, instead of failing.
+    pub(crate) allows_gaps: bool,
     /// Whether to show a progress line on a terminal.
     pub(crate) show_progress: bool,
     /// The name of the destination in error messages.
@@ -75,6 +82,7 @@ pub(crate) struct Saved {
     /// The number of keys that store users and roles.
     pub(crate) reserved_keys: u64,
     pub(crate) omissions: Omissions,
+    pub(crate) incomplete_logs: Vec<Bytes>,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
@@ -95,16 +103,20 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
         let options = SaveOptions {
             exclude: &[],
             may_be_partial: args.partial,
+            allows_gaps: args.allow_gaps,
             show_progress: true,
             destination: &destination,
         };
         save(&client, bulk, options, target).await
     })?;
-    let Saved { header, totals, reserved_keys, omissions } = match saved {
+    let Saved { header, totals, reserved_keys, omissions, incomplete_logs } = match saved {
         ControlFlow::Continue(saved) => saved,
         ControlFlow::Break(exit) => return Ok(exit),
     };
     note_omissions(&omissions);
+    for log in &incomplete_logs {
+        notice(&format!("note: {}, and is incomplete", describe_gap(log)));
+    }
     if !is_file {
         return Ok(Exit::Done);
     }
@@ -112,7 +124,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
 }
 
 /// Writes a backup. The writes block the calling thread. If the revision is compacted meanwhile,
-/// the failure has the code `Compacted`, and if a log discards unread batches, `MessagesMissed`.
+/// the failure has the code `Compacted`.
 pub(crate) async fn save(
     client: &Client,
     mut bulk: BulkClient,
@@ -165,7 +177,7 @@ pub(crate) async fn save(
     while let Some(RangePage { mut items, .. }) = page {
         items.retain(|item| !is_excluded(options.exclude, &item.key));
         batches.announce(items.iter().map(|item| &item.key));
-        for item in items {
+        for mut item in items {
             while let Some(records) =
                 batches.next_before(&item.key).await.map_err(|it| scan_failure(revision, it))?
             {
@@ -173,6 +185,10 @@ pub(crate) async fn save(
                 records.try_for_each(|record| writer.push(&record)).map_err(cannot_write)?;
                 progress.show(writer.totals());
             }
+            if let Some(log) = batches.missed.keys().next().filter(|_| !options.allows_gaps) {
+                return Err(Failure::failed(describe_gap(log)).hint(GAP_HINT));
+            }
+            batches.mark_incomplete(&mut item);
             push(&mut writer, [item], &lease_ids).map_err(cannot_write)?;
         }
         progress.show(writer.totals());
@@ -194,7 +210,12 @@ pub(crate) async fn save(
         saved.map_err(|failure| scan_failure(revision, failure))?;
     }
     let totals = writer.finish().map_err(cannot_write)?;
-    Ok(Saved { header, totals, reserved_keys: totals.keys - keys, omissions })
+    let incomplete_logs = batches.missed.into_keys().collect();
+    Ok(Saved { header, totals, reserved_keys: totals.keys - keys, omissions, incomplete_logs })
+}
+
+pub(crate) fn describe_gap(log: &[u8]) -> String {
+    format!("log `{}` has discarded messages before the backup could read them", escaped(log))
 }
 
 /// Returns whether the user may read users, roles, quotas and znodes. Fails instead of returning
@@ -251,12 +272,6 @@ async fn token_time_and_level(client: &Client) -> Result<(u64, u64, u64), Failur
 
 fn scan_failure(revision: u64, error: impl Into<Failure>) -> Failure {
     let failure = error.into();
-    if failure.code == Some(ErrorCode::MessagesMissed) {
-        return failure.hint(
-            "the cluster keeps trimmed messages for a backup only within a limit, and not while a \
-             node is short of space; retry when fewer messages are discarded",
-        );
-    }
     if failure.code != Some(ErrorCode::Compacted) {
         return failure;
     }

@@ -43,8 +43,8 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
         return audit::run(&store, &args.audit, args.output.format);
     }
     let source = Source::open(&args.place, &args.store)?;
-    if args.audit.deep || args.audit.allow_gaps || args.audit.cluster.is_set() {
-        return Err(needs_archive("--deep, --allow-gaps and --cluster", &args.place));
+    if args.audit.deep || args.audit.cluster.is_set() {
+        return Err(needs_archive("--deep and --cluster", &args.place));
     }
     let mut reader = source.reader()?;
     let progress = Progress::new("read", None);
@@ -71,6 +71,11 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
         for omission in reader.omissions().describe() {
             output.line(&omission)?;
         }
+    }
+    if totals.logs_with_gaps > 0 && !args.audit.allow_gaps {
+        let message =
+            format!("the backup lacks messages of {}", counted(totals.logs_with_gaps, "log"));
+        return Err(Failure::failed(message).hint("pass --allow-gaps to accept that"));
     }
     Ok(Exit::Done)
 }

@@ -29,8 +29,8 @@ pub(crate) struct Merges {
 
 impl Merges {
     pub(super) fn new(entry_bytes_max: usize) -> Merges {
-        let (reading, reads, ready, last_merged) = Default::default();
-        Merges { entry_bytes_max, reading, reads, ready, last_merged }
+        let (reading, ready, last_merged) = Default::default();
+        Merges { entry_bytes_max, reading, reads: 0, ready, last_merged }
     }
 
     /// Returns the merges whose batches have been read, or else starts to read the next groups.

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use engine::{Pin, ReadError, ValueRequest};
 use protocol::{Certainty, Error, ErrorCode, Item, Response};
 
+use super::batch_page::UnfinishedBatches;
 use super::errors::explain;
 use super::kv::KvQuery;
-use super::log_backup::UnfinishedBatches;
 use super::log_page::UnfinishedPage;
 use super::page::MissingValues;
 use super::transaction::for_each_read;

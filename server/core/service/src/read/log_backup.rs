@@ -5,16 +5,13 @@
 //! report that.
 
 use bytes::Bytes;
-use protocol::{
-    BackupBatch, BatchPage, Error, ErrorCode, LogBatches, LogChanges, LogPlace, LogResponse,
-    LogScan, StoredBatch,
-};
-use state::{BatchInfo, LogRecord, LogValue, StoredLog, ValueContent, ValueRef};
+use protocol::{BackupBatch, BatchPage, Error, LogBatches, LogChanges, LogPlace, LogScan};
+use state::{LogRecord, LogValue, StoredLog, ValueContent, ValueRef};
 
+use super::batch_page::{PageValue, UnfinishedBatches};
 use super::fetch::{Fetch, Partial};
 use super::page::Page;
 use super::{Reply, STEP_COST_MAX, Step, Usage, View, revision_error};
-use crate::api::op_result::OpResult;
 
 /// The work of finding the first requested batch of a log, in the unit of [`STEP_COST_MAX`].
 const LOG_COST: usize = 16;
@@ -26,26 +23,6 @@ const SORTED_LOGS_MAX: usize = 2_048;
 pub(crate) enum BatchQuery {
     Scan(LogScan),
     Changes(LogChanges),
-}
-
-/// A page whose values are not unpacked yet.
-#[derive(Debug)]
-pub(super) struct UnfinishedBatches {
-    page: BatchPage,
-    /// The page has the batches of the revisions `after + 1..=revision`.
-    after: u64,
-    revision: u64,
-    pub(super) values: Vec<PageValue>,
-}
-
-/// A stored value, which holds one or more batches.
-#[derive(Debug)]
-pub(super) struct PageValue {
-    /// The index of the log in the page, and the position from which that log is read.
-    log: usize,
-    position: u64,
-    content: ValueContent,
-    pub(super) bytes: Bytes,
 }
 
 /// Fills one page.
@@ -68,7 +45,7 @@ impl View<'_> {
                 let revision = revision.map_err(|error| revision_error(&error))?;
                 usage.pin = Some(revision);
                 let mut collector = Collector::new(*self, 0, revision);
-                collector.scan(scan)?;
+                collector.scan(scan);
                 collector
             }
             BatchQuery::Changes(changes) => {
@@ -88,26 +65,6 @@ impl View<'_> {
     }
 }
 
-impl UnfinishedBatches {
-    /// Unpacks the values, and keeps the requested batches.
-    ///
-    /// Requires: the values are loaded.
-    pub(super) fn finish(self) -> Result<OpResult, Error> {
-        let UnfinishedBatches { mut page, after, revision: last, values } = self;
-        for PageValue { log, position: first, content, bytes } in values {
-            let take = |BatchInfo { position, time_ms, revision, end_offset, .. }, bytes| {
-                if position >= first && after < revision && revision <= last {
-                    let batch = StoredBatch { position, time_ms, bytes };
-                    page.logs[log].batches.push(BackupBatch { revision, end_offset, batch });
-                }
-            };
-            let unpacked = content.unpack(&bytes, take);
-            unpacked.map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
-        }
-        Ok(OpResult::Log(LogResponse::Batches(page)))
-    }
-}
-
 impl<'a> Collector<'a> {
     fn new(view: View<'a>, after: u64, revision: u64) -> Collector<'a> {
         let page = BatchPage {
@@ -120,7 +77,7 @@ impl<'a> Collector<'a> {
         Collector { view, size: Page::new(0), batches }
     }
 
-    fn scan(&mut self, scan: &LogScan) -> Result<(), Error> {
+    fn scan(&mut self, scan: &LogScan) {
         let (state, revision) = (self.view.state, self.batches.revision);
         for (index, name) in scan.logs.iter().enumerate() {
             if !self.visit(name, 0, LOG_COST) {
@@ -130,19 +87,17 @@ impl<'a> Collector<'a> {
             let Some(log) = state.stored_log(name, id) else {
                 let is_deleted = state.log(name).is_none_or(|log| log.id() != id);
                 if is_deleted && state.forgotten_log_revision() >= id {
-                    return Err(missed(name, revision));
+                    self.begin_log(name, id, Some((u64::MAX, revision)));
+                    self.size.try_add(0);
                 }
                 continue;
             };
             let position = (deleted + 1).max(if index == 0 { scan.position } else { 0 });
-            if log.released().0 >= position {
-                return Err(missed(name, revision));
-            }
-            if !self.add(log, position, None, log.values_from(position)) {
+            let missed = Some(log.released()).filter(|(released, _)| *released >= position);
+            if !self.add(log, position, missed, log.values_from(position)) {
                 break;
             }
         }
-        Ok(())
     }
 
     /// Returns the ID and the last deleted position that a log had at the page's revision.
@@ -212,9 +167,8 @@ impl<'a> Collector<'a> {
         values: impl Iterator<Item = LogValue<'a>>,
     ) -> bool {
         let (index, revision) = (self.batches.page.logs.len(), self.batches.revision);
-        let (name, id, mut next) = (Bytes::copy_from_slice(log.name()), log.id(), position);
-        self.size.reserve(LogBatches::OVERHEAD_BYTES + name.len());
-        self.batches.page.logs.push(LogBatches { log: name, id, missed, batches: Vec::new() });
+        let (id, mut next) = (log.id(), position);
+        self.begin_log(log.name(), id, missed);
         for value in values {
             let ValueContent { last, batches } = value.content;
             if last.revision > revision && batches == 1 {
@@ -246,15 +200,13 @@ impl<'a> Collector<'a> {
         true
     }
 
+    fn begin_log(&mut self, name: &[u8], id: u64, missed: Option<(u64, u64)>) {
+        self.size.reserve(LogBatches::OVERHEAD_BYTES + name.len());
+        let log = Bytes::copy_from_slice(name);
+        self.batches.page.logs.push(LogBatches { log, id, missed, batches: Vec::new() });
+    }
+
     fn end_before(&mut self, name: &[u8], id: u64, position: u64) {
         self.batches.page.next = Some(LogPlace { log: Bytes::copy_from_slice(name), id, position });
     }
-}
-
-fn missed(log: &[u8], revision: u64) -> Error {
-    let message = format!(
-        "log `{}` has discarded messages of revision {revision} before the backup could read them",
-        String::from_utf8_lossy(log)
-    );
-    Error::not_done(ErrorCode::MessagesMissed, message)
 }

@@ -2,17 +2,19 @@
 
 use bytes::Bytes;
 use protocol::{
-    Batch, BatchBuilder, BulkRequest, CursorKind, Error, ErrorCode, KeyRange, LogAction, LogPage,
-    LogRead, LogRequest, LogResponse, LogRetention, LogStart, LogStatus, LogWrite, Origin, Quota,
-    QuotaScope, Request, Response, Scan,
+    Batch, BatchBuilder, BulkRequest, CursorKind, Error, ErrorCode, KeyRange, LogAction,
+    LogBatches, LogPage, LogRead, LogRequest, LogResponse, LogRetention, LogScan, LogStart,
+    LogStatus, LogWrite, Origin, Quota, QuotaScope, Request, Response, Scan,
 };
 use service::authenticator::{Caller, Proof};
 use service::kv::{self, Keys, KvOp, KvResult};
-use service::simulated::Cluster;
+use service::simulated::{Cluster, Settings};
 use service::{Op, OpResult, Output};
-use state::{Grant, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
+use state::{Grant, LEVEL_MIN, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
 
 use crate::client::{Client, catch_up, execute, put};
+
+mod busy;
 
 fn result_of(output: Output) -> Result<OpResult, Error> {
     if let Output::Value { value, .. } = output {
@@ -99,59 +101,101 @@ fn list(cluster: &mut Cluster, names: KeyRange) -> Vec<LogStatus> {
     logs
 }
 
-/// Appends three messages with gaps between them, and waits until they are merged into one batch
-/// that a large one follows. Returns their positions and times.
-fn merged(cluster: &mut Cluster) -> Vec<(u64, u64)> {
-    for _ in 0..3 {
+/// Appends `count` messages with gaps between them, and a large one that closes their extent.
+fn append_with_gaps(cluster: &mut Cluster, count: usize) {
+    for _ in 0..count {
         append(cluster, "log", &[&"x".repeat(100)]);
         append(cluster, "other", &["a", "gap"]);
     }
     append(cluster, "log", &[&"x".repeat(32 << 10)]);
-    let mut pages = (0..1_000)
-        .map(|_| page_of(call(cluster, reading("log", 0, LogStart::Beginning, false)).unwrap()));
-    messages(&pages.find(|page| page.batches.len() == 2).expect("the leader merges"))
+}
+
+/// Returns one cluster whose log has an unpacked extent, one with a packed extent, and one with a
+/// batch that was merged before an upgrade. Each comes with the positions and times of the messages.
+fn stored_forms() -> [(Cluster, Vec<(u64, u64)>); 3] {
+    let page = |cluster: &mut Cluster| {
+        page_of(call(cluster, reading("log", 0, LogStart::Beginning, false)).unwrap())
+    };
+    let mut settings = Settings::default();
+    settings.tuning.level_max = LEVEL_MIN;
+    let mut clusters = [Cluster::start(3), Cluster::start(3), Cluster::with_settings(3, settings)];
+    for (cluster, count) in clusters.iter_mut().zip([3, 20, 3]) {
+        append_with_gaps(cluster, count);
+    }
+    let merged = &mut clusters[2];
+    assert!((0..1_000).any(|_| page(merged).batches.len() == 2), "the leader merges");
+    merged.upgrade();
+    clusters.map(|mut cluster| {
+        (0..1_000).for_each(|_| cluster.step());
+        let stored = messages(&page(&mut cluster));
+        (cluster, stored)
+    })
 }
 
 /// Regression: a reader that a trim had overtaken continued without an error.
 #[test]
 fn reader_fails_exactly_if_a_trim_has_discarded_a_message_that_it_has_not_read() {
-    let cluster = &mut Cluster::start(3);
-    let positions: Vec<u64> = merged(cluster).into_iter().map(|(position, _)| position).collect();
-    for kept in 1..4 {
-        call(cluster, write("log", LogAction::Trim { before: positions[kept] })).unwrap();
-        let (trimmed, next) = (positions[kept - 1], Ok(Some(positions[kept])));
-        assert_eq!(first(cluster, LogStart::Position(trimmed)), Err(ErrorCode::MessagesMissed));
-        for start in [LogStart::Position(trimmed + 1), LogStart::Beginning] {
-            assert_eq!(first(cluster, start), next);
+    for (cluster, stored) in &mut stored_forms() {
+        for &[(trimmed, _), (kept, _)] in stored.array_windows() {
+            call(cluster, write("log", LogAction::Trim { before: kept })).unwrap();
+            assert_eq!(first(cluster, LogStart::Position(trimmed)), Err(ErrorCode::MessagesMissed));
+            for start in [LogStart::Position(trimmed + 1), LogStart::Beginning] {
+                assert_eq!(first(cluster, start), Ok(Some(kept)));
+            }
         }
+        assert_eq!(first(cluster, LogStart::Position(1 << 40)), Err(ErrorCode::FutureRevision));
     }
-    assert_eq!(first(cluster, LogStart::Position(1 << 40)), Err(ErrorCode::FutureRevision));
 }
 
 #[test]
-fn reader_starts_at_a_time_within_a_merged_batch() {
-    let cluster = &mut Cluster::start(3);
-    let stored = merged(cluster);
-    for (position, time_ms) in &stored {
-        assert_eq!(first(cluster, LogStart::Time(*time_ms)), Ok(Some(*position)));
-    }
-    for start in [LogStart::Time(stored[3].1 + 1), LogStart::End] {
-        assert_eq!(first(cluster, start), Ok(None));
+fn reader_starts_at_a_time_within_an_extent() {
+    for (cluster, stored) in &mut stored_forms() {
+        for (position, time_ms) in &*stored {
+            assert_eq!(first(cluster, LogStart::Time(*time_ms)), Ok(Some(*position)));
+        }
+        for start in [LogStart::Time(stored[stored.len() - 1].1 + 1), LogStart::End] {
+            assert_eq!(first(cluster, start), Ok(None));
+        }
     }
 }
 
 /// Regression: a read since a time succeeded although later messages had been trimmed.
 #[test]
 fn read_since_a_time_fails_exactly_if_a_later_message_was_discarded() {
-    let cluster = &mut Cluster::start(3);
-    let stored = merged(cluster);
-    for pair in stored.windows(2) {
-        let [(_, trimmed_ms), (kept, kept_ms)] = *pair else { unreachable!() };
-        call(cluster, write("log", LogAction::Trim { before: kept })).unwrap();
-        assert!(trimmed_ms < kept_ms);
-        assert_eq!(first(cluster, LogStart::Time(trimmed_ms)), Err(ErrorCode::MessagesMissed));
-        assert_eq!(first(cluster, LogStart::Time(trimmed_ms + 1)), Ok(Some(kept)));
+    for (cluster, stored) in &mut stored_forms() {
+        for &[(_, trimmed_ms), (kept, kept_ms)] in stored.array_windows() {
+            call(cluster, write("log", LogAction::Trim { before: kept })).unwrap();
+            assert!(trimmed_ms < kept_ms);
+            assert_eq!(first(cluster, LogStart::Time(trimmed_ms)), Err(ErrorCode::MessagesMissed));
+            assert_eq!(first(cluster, LogStart::Time(trimmed_ms + 1)), Ok(Some(kept)));
+        }
     }
+}
+
+#[test]
+fn backup_scan_reports_the_released_batches_of_one_log_and_returns_all_others() {
+    let cluster = &mut Cluster::start(3);
+    let [lost, kept] = ["a", "b"].map(|message| append(cluster, "fast", &[message]));
+    let (gone, slow) = (append(cluster, "gone", &["c"]), append(cluster, "slow", &["d"]));
+    let revision = cluster.service(cluster.leader()).view().revision;
+    call(cluster, write("fast", LogAction::Trim { before: kept })).unwrap();
+    call(cluster, write("gone", LogAction::Delete)).unwrap();
+    let scan = |cluster: &mut Cluster| {
+        let logs = ["fast", "gone", "slow"].map(Bytes::from).into();
+        let result =
+            call(cluster, Op::Log(LogRequest::Scan(LogScan { revision, position: 0, logs })));
+        let Ok(OpResult::Log(LogResponse::Batches(page))) = result else { panic!("{result:?}") };
+        let describe = |log: LogBatches| {
+            let positions = log.batches.iter().map(|it| it.batch.position);
+            (log.missed.map(|(position, _)| position), positions.collect::<Vec<_>>())
+        };
+        page.logs.into_iter().map(describe).collect::<Vec<_>>()
+    };
+    assert_eq!(scan(cluster), [(None, vec![lost, kept]), (None, vec![gone]), (None, vec![slow])]);
+    // The scan's pin has ended by then.
+    (0..1_000).for_each(|_| cluster.step_by(100_000));
+    let expected = [(Some(lost), vec![kept]), (Some(u64::MAX), vec![]), (None, vec![slow])];
+    assert_eq!(scan(cluster), expected);
 }
 
 /// Regression: a reader that resumed after its log was deleted and created again got no error.
@@ -344,7 +388,7 @@ fn only_the_range_of_a_backup_includes_logs() {
         Ok(OpResult::Response(Response::Range { items, .. })) => items.len(),
         other => panic!("{other:?}"),
     };
-    assert_eq!((keys(KeyRange::all()), keys(KeyRange::between("", RESERVED_KEYS))), (1, 5));
+    assert_eq!((keys(KeyRange::all()), keys(KeyRange::between("", RESERVED_KEYS))), (1, 3));
     let listed = call(cluster, KvOp::Range(kv::Range::new(Keys::Range(KeyRange::all()))));
     assert!(matches!(listed, Ok(OpResult::Kv(KvResult::Range { count: 1, .. }))), "{listed:?}");
     let delete = |range| Request::DeleteRange { origin: Origin::NONE, range };

@@ -8,7 +8,6 @@ use protocol::{
 use smallvec::SmallVec;
 
 use super::key::{LogKeys, Part};
-use crate::logs::{EXTENT_BATCHES_MAX, LARGE_BATCH_BYTES, is_within_limits};
 
 /// An encoded record of variable size.
 type InlineValue = SmallVec<u8, 64>;
@@ -73,6 +72,7 @@ pub enum LogRecord<'a> {
 /// The main record of a log, or the *marker* of one that does not exist. An append does not change
 /// the head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the stored format")]
 pub(crate) struct Head {
     /// The revision that created the log, or that queued the marker.
     pub(crate) id: u64,
@@ -207,18 +207,11 @@ impl<'a> LogRecord<'a> {
         ])
     }
 
-    /// Returns the value of a head, changed to that of a log whose restore is unfinished.
-    pub fn unfinished_head(value: &[u8]) -> Option<Bytes> {
-        Some(Bytes::copy_from_slice(&Head { is_restoring: true, ..Head::decode(value)? }.encode()))
-    }
-
-    /// Returns whether a restore may store `batch` in one extent with others, if that extent then
-    /// has this number of batches and this size.
-    pub fn fits_extent(batch: &[u8], batches: u32, bytes: u64) -> bool {
-        batch.len() < LARGE_BATCH_BYTES as usize
-            && Batch::open(batch).is_ok_and(|it| it.summary().extent < it.summary().count)
-            && batches <= EXTENT_BATCHES_MAX
-            && is_within_limits(bytes, 0, LogRetention::default())
+    /// Returns the value of a head in a backup that lacks batches up to the position `missing`. It
+    /// has that position as its floor, and says that a restore of the log is unfinished.
+    pub fn incomplete_head(value: &[u8], missing: u64) -> Option<Bytes> {
+        let head = Head { is_restoring: true, floor: missing, ..Head::decode(value)? };
+        Some(Bytes::copy_from_slice(&head.encode()))
     }
 }
 

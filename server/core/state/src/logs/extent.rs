@@ -12,11 +12,10 @@ use std::ops::RangeInclusive;
 
 use engine::Location;
 use engine::tree::allocation_bytes;
-use protocol::LogRetention;
+use protocol::{Batch, LogRetention};
 use smallvec::SmallVec;
 
 use super::gaps;
-use super::packed::BatchInfo;
 use crate::hash::{Domain, ItemHash, low_word};
 use crate::log_format::Mark;
 use crate::value::{Digest, Stored, ValueRef};
@@ -89,6 +88,21 @@ pub(super) struct Element {
 // A quiet log costs this much memory per batch.
 const _: () = assert!(size_of::<Element>() == 32);
 
+/// What a log records about a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BatchInfo {
+    /// The position of the last message.
+    pub position: u64,
+    /// The time of the last message, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The revision that appended, restored or converted the batch.
+    pub revision: u64,
+    /// The offset after the last message. Offsets count the messages of one log, from 0.
+    pub end_offset: u64,
+    /// The number of messages.
+    pub messages: u32,
+}
+
 /// A batch that a command adds to a log.
 pub(crate) struct NewBatch<'a> {
     pub(crate) position: u64,
@@ -148,8 +162,8 @@ impl Extent {
     /// Requires: the extent is new, or [has room](Extent::has_room).
     pub(super) fn push(&mut self, batch: NewBatch<'_>, revision: u64) {
         let NewBatch { position, mark, value, spans } = batch;
-        let (it, whole) = (&mut self.summary, [mark.first..=position]);
-        for span in if spans.is_empty() { &whole } else { spans } {
+        let (it, whole) = (&mut self.summary, mark.first..=position);
+        for span in if spans.is_empty() { std::slice::from_ref(&whole) } else { spans } {
             if *span.start() > it.last + 1 {
                 gaps::push(&mut self.gaps, it.contiguous, span.start() - it.last - 1);
                 it.contiguous = 0;
@@ -229,6 +243,11 @@ impl Extent {
     /// Returns the position of the last message.
     pub(crate) fn last(&self) -> u64 {
         self.summary.last
+    }
+
+    /// Returns the time of the first batch.
+    pub(crate) fn first_time_ms(&self) -> u64 {
+        self.summary.first_ms
     }
 
     /// Describes the extent as if it were one batch.
@@ -364,7 +383,7 @@ impl Extent {
             let Element { messages, value, .. } = element;
             let is_last = count == elements.len();
             let position = if is_last { it.last } else { it.first + u64::from(element.position) };
-            let time_ms = it.first_ms + u64::from(element.time_ms);
+            let time_ms = it.first_ms.wrapping_add(element.time_ms.into());
             let revision = it.first_revision + u64::from(element.revision);
             let (messages, bytes) = (*messages, value.bytes());
             messages_end = messages_end.wrapping_add(messages.into());
@@ -431,6 +450,15 @@ impl Summary {
 pub(crate) fn is_within_limits(bytes: u64, span_ms: u64, keep: LogRetention) -> bool {
     let share = |limit| if limit == 0 { u64::MAX } else { limit / RETENTION_DIVISOR };
     bytes <= EXTENT_BYTES_MAX.min(share(keep.bytes)) && span_ms <= share(keep.age_ms)
+}
+
+/// Returns whether a restore may store `batch` in one extent with others, if that extent then
+/// has this number of batches and this size.
+pub fn fits_extent(batch: &[u8], batches: u32, bytes: u64) -> bool {
+    batch.len() < LARGE_BATCH_BYTES as usize
+        && Batch::open(batch).is_ok_and(|it| it.summary().extent < it.summary().count)
+        && batches <= EXTENT_BATCHES_MAX
+        && is_within_limits(bytes, 0, LogRetention::default())
 }
 
 /// Hashes a batch with a value of this length and checksum.

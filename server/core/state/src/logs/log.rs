@@ -155,8 +155,10 @@ impl Identity {
 
 impl Producer {
     pub(super) fn to_words(self) -> [u64; 9] {
-        let Cursor { epoch, sequence, progress, positions: [a, b, c, d, e] } = self.cursor;
-        [epoch, sequence, progress, a, b, c, d, e, self.expires_ms]
+        let Cursor { epoch, sequence, progress, positions } = self.cursor;
+        let mut words = [epoch, sequence, progress, 0, 0, 0, 0, 0, self.expires_ms];
+        words[3..8].copy_from_slice(&positions);
+        words
     }
 
     pub(super) fn from_words(words: [u64; 9]) -> Producer {

@@ -14,28 +14,13 @@ use bytes::Bytes;
 use engine::ValueRequest;
 use engine::bytes_reader::{Cursor, length_u32};
 
-use super::extent::{Extent, Storage, batch_hash};
+use super::extent::{BatchInfo, Extent, Storage, batch_hash};
 use crate::item::ItemRef;
 use crate::log_format::{LogKey, LogKeys};
 use crate::packing::{LENGTH_MISMATCH, Problem, length, put_varint, varint};
 use crate::value::{Stored, ValueRef};
 
 const VERSION: u8 = 1;
-
-/// What a log records about a batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BatchInfo {
-    /// The position of the last message.
-    pub position: u64,
-    /// The time of the last message, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// The revision that appended, restored or converted the batch.
-    pub revision: u64,
-    /// The offset after the last message. Offsets count the messages of one log, from 0.
-    pub end_offset: u64,
-    /// The number of messages.
-    pub messages: u32,
-}
 
 /// A stored value of a log: one batch, or the packed batches of an extent.
 #[derive(Clone, Debug)]

@@ -14,9 +14,9 @@ use super::TableKey;
 use super::extent::{EXTENT_BATCHES_MAX, Element, Extent, Storage, Summary, digest_of};
 use super::log::{Identity, Log, Producer};
 use crate::item::INLINE_BYTES_MAX;
-use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG, read_location};
+use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG, put_words, read_location};
+use crate::record_kind::Kind;
 use crate::record_size::LOCATION_BYTES;
-use crate::snapshot::records::{Kind, put_words};
 use crate::value::{Digest, Stored, ValueRef};
 
 /// The size of an extent's record before its gaps: the summary, the flags and the gaps' length.
@@ -325,7 +325,7 @@ impl Extent {
 impl Summary {
     fn is_plausible(&self) -> bool {
         [1, self.first, self.last, NUMBER_MAX].is_sorted()
-            && [self.first_ms, self.last_ms, NUMBER_MAX].is_sorted()
+            && self.first_ms <= self.last_ms
             && [1, self.first_revision, self.last_revision, NUMBER_MAX].is_sorted()
             && [1, self.messages.into(), self.messages_end, NUMBER_MAX].is_sorted()
             && [1, self.bytes.into(), self.bytes_end, NUMBER_MAX].is_sorted()

@@ -34,6 +34,10 @@ impl Logs {
         self.retained_bytes
     }
 
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
     /// Iterates over the logs with something to release, from the first name after `after` on, and
     /// wraps around. Each has the position up to which `hold` allows a release, or 0, and the number
     /// of those extents.
@@ -94,12 +98,13 @@ impl Log {
         let trims = self.trims.iter().take_while(|(_, revision)| *revision <= hold.trimmed_upto);
         let deleted = trims.last().map_or(0, |(deleted, _)| *deleted);
         let is_free = |position, revision| position <= deleted && revision <= hold.appended_upto;
-        let (mut held, mut position, mut count) = (self.held_bytes, 0, 0);
+        let (mut left_bytes, mut position, mut count) = (self.held_bytes, 0, 0);
         for extent in self.extents.from(0).take(self.trimmed.min(RELEASE_EXTENTS_MAX)) {
-            if held <= bytes_max && !is_free(extent.last(), extent.summary.last_revision) {
+            if left_bytes <= bytes_max && !is_free(extent.last(), extent.summary.last_revision) {
                 break;
             }
-            (held, position, count) = (held - held_bytes(extent), extent.last(), count + 1);
+            left_bytes -= held_bytes(extent);
+            (position, count) = (extent.last(), count + 1);
         }
         let may_go = bytes_max < HELD_OVERHEAD_BYTES || is_free(LOG_DELETED, self.last_revision());
         if self.is_deleted() && count == self.trimmed && may_go {

@@ -1,5 +1,6 @@
 //! Reads the table of logs by revision, including the extents that are trimmed but still held.
 
+use super::extent::Extent;
 use super::log::Log;
 use super::packed::LogValue;
 use super::{Logs, recent_key};
@@ -32,7 +33,7 @@ impl<'a> StoredLog<'a> {
 
     /// Returns the key that would store the newest batch. A read that waits for messages watches it.
     pub fn last_key(self) -> impl AsRef<[u8]> + use<> {
-        self.0.keys().batch(self.0.extents.last().map_or(self.released().0, |it| it.last()))
+        self.0.keys().batch(self.0.extents.last().map_or(self.released().0, Extent::last))
     }
 
     /// Iterates over the stored values, from the one that holds or follows `position`.

@@ -1,7 +1,7 @@
 //! The hash and the sizes of the table of logs, which every change of the table updates.
 
 use engine::tree::allocation_bytes;
-use engine::value_footprint;
+use engine::{Location, value_footprint};
 
 use super::extent::Extent;
 use super::log::Log;
@@ -11,6 +11,9 @@ use crate::log_format::LogKeys;
 use crate::record_size::{PREFIX_BYTES, located_bytes};
 use crate::self_check::Sum;
 use crate::value::{Stored, ValueRef};
+
+/// A value of one disk block or more is *bulk data*, which a reader gets from disk at full speed.
+const BULK_BYTES_MIN: u32 = 4 << 10;
 
 /// Invariant: every field is the sum over all records and their values.
 #[derive(Clone, Default)]
@@ -23,6 +26,8 @@ pub(crate) struct Totals {
     pub(crate) located_bytes: u64,
     /// The bytes that the values occupy in each slot.
     pub(crate) live: SlotBytes,
+    /// The part of `live` that is in values below [`BULK_BYTES_MIN`].
+    pub(crate) small: SlotBytes,
     pub(super) memory_bytes: u64,
 }
 
@@ -67,10 +72,24 @@ impl Totals {
         let ValueRef::At(location) = value.to_ref() else { return };
         sign.apply(&mut self.located_bytes, located_bytes(value.bytes()));
         let key_bytes = log.batch_key_bytes() + usize::from(extent.is_packed());
-        let bytes = value_footprint(key_bytes, value.bytes() as usize) as u64;
-        match sign {
-            Sign::Add => self.live.add(location, bytes),
-            Sign::Subtract => self.live.subtract(location, bytes),
+        self.count_location(sign, location, key_bytes, value.bytes());
+    }
+
+    /// Counts the disk space of a value and its key.
+    pub(super) fn count_location(
+        &mut self,
+        sign: Sign,
+        location: Location,
+        key_bytes: usize,
+        value_bytes: u32,
+    ) {
+        let bytes = value_footprint(key_bytes, value_bytes as usize) as u64;
+        let small = (value_bytes < BULK_BYTES_MIN).then_some(&mut self.small);
+        for slots in std::iter::once(&mut self.live).chain(small) {
+            match sign {
+                Sign::Add => slots.add(location, bytes),
+                Sign::Subtract => slots.subtract(location, bytes),
+            }
         }
     }
 

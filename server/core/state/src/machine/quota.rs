@@ -18,6 +18,7 @@ use crate::command::CommandRef;
 use crate::entry::{DecodedCommand, peek_command};
 use crate::keys::Keys;
 use crate::lease::Leases;
+use crate::level::RELEASE_0_2_LEVEL;
 use crate::log_format::{Cursor, Head, LogKeys, Mark, Part, SavedFingerprint};
 use crate::log_view::inline;
 use crate::operation::{LogOpcode, LogOperation, Operation, Operations, prefix_of};
@@ -177,6 +178,7 @@ impl QuotaEstimate<'_> {
             scope: self.scope,
             revision: store.revision + 1,
             forecast,
+            level: self.state.level(),
             credits: None,
             earlier: None,
             sequential_creates: 0,
@@ -197,6 +199,7 @@ struct Pass<'a> {
     keys: &'a Keys,
     leases: &'a Leases,
     scope: Scope,
+    level: u16,
     /// The earliest revision that the command can create.
     revision: u64,
     forecast: Option<&'a Forecast<'a>>,
@@ -330,7 +333,20 @@ impl Pass<'_> {
     fn log(&mut self, operation: &LogOperation<'_>, charges: &mut QuotaCharges) {
         let (&LogOperation { opcode, key, value, .. }, (log, part)) =
             (operation, operation.target());
+        let head = log.head();
+        let stored = self.keys.item(&head).and_then(|item| Head::decode(inline(item)));
+        let has_extents = stored.map_or(self.level >= RELEASE_0_2_LEVEL, |it| it.is_converted);
         match opcode {
+            LogOpcode::Append | LogOpcode::RestoreBatch if has_extents => {
+                // A quota counts an extent as one key, and the memory of a key bounds that of an extent.
+                let key_bytes = if self.scope == Scope::State { key.len() } else { 0 };
+                self.create(
+                    [key, key],
+                    Holder::None,
+                    Amount::one(key_bytes + value.len()),
+                    charges,
+                );
+            }
             LogOpcode::Append | LogOpcode::RestoreBatch => {
                 let size =
                     Amount::one(key.len() + value.len()) + Amount::one(key.len() + 1 + Mark::BYTES);
@@ -363,8 +379,7 @@ impl Pass<'_> {
             | LogOpcode::Convert
             | LogOpcode::Release => return,
         }
-        let head = log.head();
-        if self.keys.item(&head).is_none() {
+        if stored.is_none() {
             self.create(
                 [&head, &head],
                 Holder::None,

@@ -154,6 +154,11 @@ impl State {
         self.store.keys.live().of(slot) + self.store.logs.totals.live.of(slot)
     }
 
+    /// Like [`State::live_bytes`], without the bulk data of logs, which is not worth a cache.
+    pub fn cacheable_bytes(&self, slot: u32) -> u64 {
+        self.store.keys.live().of(slot) + self.store.logs.totals.small.of(slot)
+    }
+
     /// Returns the bytes that values of old revisions occupy in one log slot (log file) of this
     /// node.
     pub fn superseded_bytes(&self, slot: u32) -> u64 {

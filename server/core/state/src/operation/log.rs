@@ -4,7 +4,7 @@ use protocol::{Batch, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX};
 
 use super::{LOG, Operation, Operations};
 use crate::limits::VALUE_BYTES_MAX;
-use crate::log_format::{LogKeys, Part};
+use crate::log_format::{LOG_KEYS, LogKeys, Part};
 
 /// An operation on a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,7 +118,12 @@ impl<'a> LogOperation<'a> {
     ///
     /// Requires: the operation is valid.
     pub fn name(&self) -> &'a [u8] {
-        self.target().0.0
+        self.log().0
+    }
+
+    /// Like [`LogOperation::target`], but does not decode the rest of the key.
+    pub(crate) fn log(&self) -> LogKeys<'a> {
+        self.key.get(LOG_KEYS.len()..).and_then(LogKeys::split).expect("the operation is valid").0
     }
 
     /// Returns the log, and what the key stores.

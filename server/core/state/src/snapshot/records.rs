@@ -16,7 +16,8 @@ use crate::level::{
 };
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
-pub(crate) use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG};
+pub(crate) use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG, put_words};
+pub(crate) use crate::record_kind::Kind;
 use crate::record_size::{
     ITEM_HEADER_BYTES, LOCATION_BYTES, PREFIX_BYTES, REVISION_META_BYTES_MAX,
 };
@@ -75,37 +76,6 @@ pub(crate) const VALUE_LOCATED: u32 = 1;
 /// Value encoding in a change record: the value is omitted, because it equals the key's current
 /// value.
 pub(crate) const VALUE_NEWEST: u32 = 2;
-
-/// The type of a record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
-    Session = 1,
-    Lock = 2,
-    /// The current item of a key.
-    Key = 3,
-    /// The item of a key before its first retained change. The record for that change comes next.
-    Previous = 4,
-    /// The item or tombstone that a change produced.
-    Change = 5,
-    /// The time and user of the changes that follow.
-    RevisionMeta = 6,
-    /// The name and offset of a change feed consumer.
-    Consumer = 7,
-    /// A live lease, or an ended lease to which the history may refer.
-    Lease = 8,
-    /// A record of the cluster metadata.
-    Metadata = 12,
-    /// Consecutive keys, [packed](super::packed).
-    KeyBlock = 13,
-    /// Consecutive changes with their previous versions, times and users, [packed](super::packed).
-    ChangeBlock = 14,
-    /// The location of a [run](crate::feed::run) in this node's log. Only a checkpoint has these.
-    Run = 15,
-    /// A [log](crate::logs). Its producers without a name and its extents follow.
-    Log = 16,
-    Producer = 17,
-    Extent = 18,
-}
 
 impl Kind {
     pub(crate) fn name(self) -> &'static str {
@@ -597,12 +567,6 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
         }
     };
     Ok(found)
-}
-
-pub(crate) fn put_words<const N: usize>(words: [u64; N], out: &mut Vec<u8>) {
-    for word in words {
-        out.extend_from_slice(&word.to_le_bytes());
-    }
 }
 
 fn put_lengths<const N: usize>(lengths: [u32; N], out: &mut Vec<u8>) {

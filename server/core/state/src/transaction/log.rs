@@ -4,11 +4,11 @@
 //! - The root exists exactly while another key in the range does, and every key of a log only while
 //!   its head does.
 //! - The batches of a log ascend without overlapping.
-//! - A log has a timer exactly if it is [due](LogView::due_ms) at some time.
+//! - A log has one [timer](LogView::timer_ms) if it is due at some time.
 //! - An operation that deletes many keys does so last, and may pause. When it is executed again, it
 //!   changes nothing before that delete.
 
-use protocol::{Batch, Expiry, RetentionChange};
+use protocol::{Batch, Expiry, LogRetention, RetentionChange};
 
 use engine::bytes_reader::length_u32;
 use engine::tree::Hint;
@@ -39,7 +39,7 @@ type Executed<T = ()> = Result<T, AbortReason>;
 /// only a few keys are not counted.
 pub(super) fn deleted_keys_max(store: &Store, operation: &LogOperation<'_>, now_ms: u64) -> u64 {
     let keys = &store.keys;
-    let (log, [first, ..]) = (operation.target().0, operation.arguments);
+    let (log, [first, ..]) = (operation.log(), operation.arguments);
     let below = |position| keys.count(&log.all()[0], Some(&log.batch(position)));
     match operation.opcode {
         LogOpcode::Trim => below(first),
@@ -74,12 +74,12 @@ impl Execution<'_, '_> {
         placed: &LocatedOperation<'_>,
         operation: &LogOperation<'_>,
     ) -> Executed<Progress> {
-        let (log, [first, second, third]) = (operation.target().0, operation.arguments);
+        let (log, [first, second, third]) = (operation.log(), operation.arguments);
         if operation.opcode == LogOpcode::Delete {
             return self.delete_log(placed, log, first != 0);
         }
         let (stored, due_ms) =
-            self.view(log).map_or((None, None), |it| (Some(it.head), it.due_ms()));
+            self.view(log).map_or((None, None), |it| (Some(it.head), it.timer_ms()));
         match operation.opcode {
             LogOpcode::Append => self.append(placed, operation, stored)?,
             LogOpcode::Open | LogOpcode::OpenAt => self.open_cursor(operation, stored)?,
@@ -123,6 +123,13 @@ impl Execution<'_, '_> {
                 }
             }
             LogOpcode::Release => self.edit.logs().release(log, first, second),
+        }
+        // An append leaves such a head as it is, and without retention there is no timer.
+        let is_plain = |head: Head| {
+            head.is_converted && !head.is_marker && head.retention == LogRetention::default()
+        };
+        if operation.opcode == LogOpcode::Append && stored.is_some_and(is_plain) {
+            return Ok(Progress::Whole);
         }
         let Some(view) = self.view(log) else { return Ok(Progress::Whole) };
         let Head { id, deleted, is_converted, .. } = view.head;
@@ -201,7 +208,7 @@ impl Execution<'_, '_> {
         operation: &LogOperation<'_>,
         stored: Option<Head>,
     ) -> Executed {
-        let (log, [has_last, last, _]) = (operation.target().0, operation.arguments);
+        let (log, [has_last, last, _]) = (operation.log(), operation.arguments);
         let head = self.create_log(log, stored)?;
         if has_last != 0 && LogView::with_head(self.edit.store(), log, head).last() != last {
             return Err(AbortReason::LogChanged);
@@ -219,7 +226,7 @@ impl Execution<'_, '_> {
         head: Head,
         time_ms: u64,
     ) -> Executed<u64> {
-        let (log, position) = (operation.target().0, operation.highest_position());
+        let (log, position) = (operation.log(), operation.highest_position());
         let head = self.convert_for_append(log, head);
         let view = LogView::with_head(self.edit.store(), log, head);
         let batch = Batch::open(operation.value).expect("the operation is valid");
@@ -319,7 +326,7 @@ impl Execution<'_, '_> {
         deleted: u64,
         floor: u64,
     ) -> Executed {
-        let (log, head) = (operation.target().0, self.check_restore(operation, stored)?);
+        let (log, head) = (operation.log(), self.check_restore(operation, stored)?);
         let view = LogView::with_head(self.edit.store(), log, head);
         let is_in_order = match view.batch_from(0) {
             Some(first) => deleted < first.mark.first && floor <= first.position,

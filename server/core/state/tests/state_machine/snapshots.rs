@@ -136,8 +136,8 @@ fn an_error_is_reported_again_by_every_later_call() {
 #[test]
 fn unsupported_version_is_rejected() {
     let mut bytes = snapshot(&some_node());
-    bytes[8] = 8;
-    assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Version { found: 8 }));
+    bytes[8] = 9;
+    assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Version { found: 9 }));
 }
 
 /// The position of the applied index in the header.

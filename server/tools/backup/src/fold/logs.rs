@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use state::LogRecord;
 
-use crate::format::changes::{Change, LogGap};
+use crate::format::changes::Change;
 use crate::format::{KeyRecord, Record};
 use crate::logs::log_id_of;
 
@@ -28,14 +28,19 @@ pub(super) struct LogFilter {
 
 impl LogFilter {
     /// Records a gap between the base and the revision of the fold.
-    pub(super) fn add_gap(&mut self, gap: &LogGap) {
-        let name = Bytes::copy_from_slice(&gap.log);
-        let position = self.gaps.entry(name).or_default().entry(gap.id).or_default();
-        *position = gap.position.max(*position);
+    pub(super) fn add_gap(&mut self, log: &[u8], id: u64, position: u64) {
+        let last = self.gaps.entry(Bytes::copy_from_slice(log)).or_default().entry(id).or_default();
+        *last = position.max(*last);
     }
 
-    pub(super) fn logs_with_gaps(&self) -> impl Iterator<Item = &Bytes> {
-        self.gaps.keys()
+    /// Records the gap that a head in the base shows, even if a change replaces that head.
+    pub(super) fn observe_base(&mut self, record: &Record) {
+        if let Record::Key(it) = record
+            && let Some((log, LogRecord::Head { id, floor, is_restoring: true, .. })) =
+                LogRecord::decode(&it.key, &it.value)
+        {
+            self.add_gap(log, id, floor);
+        }
     }
 
     /// Takes the last change of the head of the log whose records follow.
@@ -62,18 +67,22 @@ impl LogFilter {
                 let is_retained = |of| self.head.is_some_and(|it| it.0 == of && it.1 < position);
                 log_id_of(it).is_none_or(is_retained).then_some(record)
             }
-            Some((log, LogRecord::Head { id, deleted, .. })) if self.lacks(log, id, deleted) => {
+            Some((log, LogRecord::Head { id, deleted, .. }))
+                if let Some(missing) = self.last_missing(log, id).filter(|it| deleted < *it) =>
+            {
                 self.incomplete.push(Bytes::copy_from_slice(log));
                 // A restore refuses such a log, unless the user accepts that it is omitted.
-                let value = LogRecord::unfinished_head(&it.value).expect("the head is valid");
+                let value =
+                    LogRecord::incomplete_head(&it.value, missing).expect("the head is valid");
                 Some(Record::Key(KeyRecord { value, ..it.clone() }))
             }
             _ => Some(record),
         }
     }
 
-    /// Returns whether a log may retain a batch that the archive lacks.
-    fn lacks(&self, log: &[u8], id: u64, deleted: u64) -> bool {
-        self.gaps.get(log).is_some_and(|gaps| gaps.range(id..).any(|(_, last)| deleted < *last))
+    /// Returns the last position of a log that the archive may lack. The gap of a forgotten log has
+    /// an upper bound on its ID.
+    fn last_missing(&self, log: &[u8], id: u64) -> Option<u64> {
+        self.gaps.get(log)?.range(id..).map(|(_, last)| *last).max()
     }
 }

@@ -24,7 +24,7 @@ use crate::format::Header;
 use crate::import::marker_key;
 use crate::logs::read_batches;
 use crate::offsets::Reading;
-use crate::save::{SaveOptions, save};
+use crate::save::{SaveOptions, describe_gap, save};
 
 /// A cluster. Every call blocks, and every read is linearizable.
 pub(super) trait Cluster {
@@ -208,11 +208,15 @@ impl Cluster for Remote {
         let options = SaveOptions {
             exclude: excluded,
             may_be_partial: false,
+            allows_gaps: true,
             show_progress: false,
             destination: "the archive",
         };
         let bulk = self.connect.target()?.bulk_client(self.client.timeout().max(RETRY_TIMEOUT));
         let saved = self.runtime.block_on(save(&self.client, bulk.after_login(), options, to))?;
+        for log in &saved.incomplete_logs {
+            tracing::warn!("{}: the base has a gap in that log", describe_gap(log));
+        }
         Ok(saved.header)
     }
 }

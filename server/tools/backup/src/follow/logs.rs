@@ -33,8 +33,6 @@ pub(super) struct LogFeed {
     /// of its delete. They explain the forgotten batches up to the revision `searched`.
     deleted: Vec<(Bytes, u64)>,
     searched: u64,
-    /// The value of [`BatchPage::forgotten`] at the last search.
-    forgotten: u64,
 }
 
 /// The batches and the gaps of the revisions after [`LogFeed::upto`].
@@ -76,21 +74,21 @@ impl LogFeed {
         cluster: &mut impl Cluster,
         page: &BatchPage,
     ) -> Result<(), Failure> {
-        if page.forgotten <= self.upto.max(self.forgotten) {
+        if page.forgotten <= self.upto {
             return Ok(());
         }
         let (mut at, mut deleted) =
             (ChangePosition::from(self.searched.max(self.upto)), Vec::new());
         while at.revision < page.revision {
             let changes = cluster.watch(KeyRange::between(LOG_KEYS, RESERVED_KEYS), at)?;
-            let deletes = changes.events.iter().filter(|event| event.item.is_none());
-            deleted.extend(deletes.filter_map(|event| {
+            let removals = changes.events.iter().filter(|event| event.item.is_none());
+            deleted.extend(removals.filter_map(|event| {
                 Some((Bytes::copy_from_slice(LogRecord::log_of_head(&event.key)?), event.revision))
             }));
             at = changes.upto;
         }
         self.deleted.extend(deleted);
-        (self.searched, self.forgotten) = (at.revision, page.forgotten);
+        self.searched = at.revision;
         Ok(())
     }
 

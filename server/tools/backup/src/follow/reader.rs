@@ -455,7 +455,9 @@ impl<C: Cluster> Reader<C> {
         let Some(recorder) = &mut self.recorder else { return };
         let gaps = recorder.log_gaps().to_vec();
         if let Some(sealed) = recorder.seal(self.current_ms) {
-            gaps.iter().for_each(|gap| self.report_gap(gap));
+            for gap in &gaps {
+                self.report_gap(gap);
+            }
             // A step begins with a hand-over, and every path to a second file records no revision.
             assert!(self.sealed.is_none(), "the previous file has not reached the spool");
             (self.sealed, self.sealed_ms) = (Some(sealed), now_ms);

@@ -226,7 +226,7 @@ impl Recorder {
     fn add_gap(&mut self, gap: LogGap) {
         match self.writer.gaps.iter_mut().find(|it| it.id == gap.id && it.log == gap.log) {
             Some(it) => {
-                (it.position, it.last) = (it.position.max(gap.position), it.last.max(gap.last))
+                (it.position, it.last) = (it.position.max(gap.position), it.last.max(gap.last));
             }
             None => self.writer.gaps.push(gap),
         }

@@ -174,6 +174,7 @@ impl<'a> Collector<'a> {
         for Saved { name_in_backup, name, summary, kind } in &mut plan.logs {
             if summary.head.is_restoring {
                 logs::check_unfinished(name_in_backup, preflight.args())?;
+                logs::note_omitted(name_in_backup);
                 continue;
             }
             if preflight.args().without_retention {
@@ -287,7 +288,7 @@ impl Plan {
             };
             match part {
                 Part::Batch(batch, _) => {
-                    current.get_or_insert_with(start).check(log, &batch).await?
+                    current.get_or_insert_with(start).check(log, &batch).await?;
                 }
                 Part::Head(_) => {
                     let mut ended = current.take().unwrap_or_else(start);

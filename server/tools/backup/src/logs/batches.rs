@@ -3,13 +3,13 @@
 //! Such a batch gets the two records that would store it as keys. They have the version 0, which no
 //! key has, and the ID of their log as the create revision.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use client::Client;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
-use protocol::{BackupBatch, BatchPage, ErrorCode, LogBatches, LogRequest, LogScan};
+use protocol::{BackupBatch, BatchPage, ErrorCode, LogBatches, LogRequest, LogScan, RangeItem};
 use state::LogRecord;
 
 use crate::format::KeyRecord;
@@ -27,13 +27,15 @@ pub(crate) struct BatchScan<'a> {
     /// The last log that was announced.
     announced: Bytes,
     fetched: VecDeque<LogBatches>,
+    /// The logs that have discarded batches before they were read, with the last such position.
+    pub(crate) missed: BTreeMap<Bytes, u64>,
 }
 
 impl<'a> BatchScan<'a> {
     /// Pins `revision`, so that the cluster keeps the batches that it trims from now on.
     pub(crate) async fn begin(client: &'a Client, revision: u64) -> client::Result<BatchScan<'a>> {
-        let (names, position, announced, fetched) = Default::default();
-        let mut scan = BatchScan { client, revision, names, position, announced, fetched };
+        let (names, position, announced, fetched, missed) = Default::default();
+        let mut scan = BatchScan { client, revision, names, position, announced, fetched, missed };
         scan.fetch().await?;
         Ok(scan)
     }
@@ -59,15 +61,26 @@ impl<'a> BatchScan<'a> {
         while self.fetched.is_empty() && self.names.front().is_some_and(|next| **next == *log) {
             self.fetch().await?;
         }
-        let Some(LogBatches { id, batches, .. }) = self.fetched.pop_front_if(|it| *it.log == *log)
+        let Some(LogBatches { id, missed, batches, .. }) =
+            self.fetched.pop_front_if(|it| *it.log == *log)
         else {
             return Ok(None);
         };
+        self.missed.extend(missed.map(|(position, _)| (Bytes::copy_from_slice(log), position)));
         let mut records = Vec::with_capacity(2 * batches.len());
         for batch in batches {
             records.extend(batch_records(log, id, batch).map_err(Failure::failed)?);
         }
         Ok(Some(records))
+    }
+
+    /// Changes `item` if it is the head of a log that lacks batches.
+    pub(crate) fn mark_incomplete(&self, RangeItem { key, item }: &mut RangeItem) {
+        if let Some(missing) = LogRecord::log_of_head(key).and_then(|log| self.missed.get(log))
+            && let Some(head) = LogRecord::incomplete_head(&item.value, *missing)
+        {
+            item.value = head;
+        }
     }
 
     async fn fetch(&mut self) -> client::Result<()> {

@@ -167,6 +167,7 @@ impl LogRestorer {
         if head.is_restoring {
             // The head follows the batches, so a stream shows this only now.
             check_unfinished(&name, self.args)?;
+            super::note_omitted(&name);
             if let Restore::Begun { .. } = restore {
                 log.delete().await.map_err(|error| explain(&name, error))?;
             }
@@ -250,11 +251,11 @@ async fn write(
         Restore::Refused => return Ok(restore),
         Restore::Begun { id } => id,
         Restore::NotBegun { replace, offset } => {
-            let begin = match offset {
+            let action = match offset {
                 0 => LogAction::BeginRestore { replace },
                 _ => LogAction::BeginRestoreAt { replace, offset },
             };
-            match log.write(vec![begin]).await {
+            match log.write(vec![action]).await {
                 Err(error) if error.code() == ErrorCode::NotEmpty => return Ok(Restore::Refused),
                 begun => begun.map_err(|error| explain(log.name(), error))?.0,
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::{Client, KeyRange};
 use ctl::connect::escaped;
 use protocol::{CursorKind, LogStatus, StoredBatch, VALUE_BYTES_MAX};
-use state::{Amount, LOG_KEYS, LogRecord, RESERVED_KEYS};
+use state::{Amount, LOG_KEYS, RESERVED_KEYS};
 use support::text::counted;
 
 use super::decoder::{Head, Part};
@@ -107,7 +107,7 @@ impl LogSummary {
         let is_near = |(start, end): (&u64, u64)| end.saturating_sub(*start) <= u32::MAX.into();
         if let Some(open) = &mut self.open
             && open.start.iter().zip(end).all(is_near)
-            && LogRecord::fits_extent(&batch.bytes, open.batches + 1, open.bytes + bytes)
+            && state::fits_extent(&batch.bytes, open.batches + 1, open.bytes + bytes)
         {
             (open.batches, open.bytes) = (open.batches + 1, open.bytes + bytes);
             return;
@@ -115,7 +115,7 @@ impl LogSummary {
         self.extents += 1;
         // A message takes at least one byte.
         let start = [batch.position.saturating_sub(bytes), batch.time_ms];
-        let is_open = LogRecord::fits_extent(&batch.bytes, 1, bytes);
+        let is_open = state::fits_extent(&batch.bytes, 1, bytes);
         self.open = is_open.then_some(OpenExtent { start, batches: 1, bytes });
     }
 }

@@ -9,7 +9,7 @@ use crate::outcome::{Exit, Failure};
 
 const LONG_ABOUT: &str = "\
 Deletes a log with its messages, retention limits, producers and consumers. The command refuses \
-while a consumer has unread messages, unless --force is given. Such a consumer then fails with \
+while a consumer has unread messages, unless --force is given. Such a consumer stays, and fails with \
 `messages_missed`, also if the log is created again. Running producers and consumers fail. \
 Deleting also works if the cluster is full.
 

@@ -10,7 +10,7 @@ use crate::output::notice;
 /// The effect of a change on the messages of a log.
 #[derive(Default)]
 pub(super) struct Discard {
-    /// An estimate if the change splits a merged batch, or if messages are appended meanwhile.
+    /// An estimate if messages are appended meanwhile.
     messages: u64,
     /// The consumers that had not committed all of these messages.
     overtaken: Vec<String>,

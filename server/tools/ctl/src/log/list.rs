@@ -17,8 +17,7 @@ use crate::table::Table;
 const LONG_ABOUT: &str = "\
 Lists each log with its first retained position, its last position, the number and size of its \
 messages, and its retention limits. A second table has each consumer's position and lag, which is \
-the number of retained messages that it has not read. Both counts are estimates for the part of a \
-merged batch that follows a trim or a consumer's position. MISSED shows whether messages were \
+the number of retained messages that it has not read. MISSED shows whether messages were \
 discarded before the consumer had read them. A third table has the number of messages that each \
 named producer has stored.
 

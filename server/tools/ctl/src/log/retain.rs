@@ -18,7 +18,7 @@ Changes the given retention limits of a log, keeps the other one, and prints bot
 creates the log if needed. Without a flag, the command only prints the limits.
 
 The cluster trims the oldest messages beyond either limit, at once and from then on, even if a \
-consumer has not read them. It trims whole batches, and the size limit keeps the newest batch. The \
+consumer has not read them. It trims whole batches, small ones in groups of up to 256 KiB, and the size limit keeps the newest batch. The \
 command reports how many messages it has discarded, and which consumers have missed them.
 
 Changing a limit requires the permissions `manage` and `read`.";

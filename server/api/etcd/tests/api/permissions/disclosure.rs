@@ -278,6 +278,7 @@ impl Target<'_> {
         }
         let consumer_epoch = self.store_logs();
         let log_keys = [LOG_KEYS, NAME.as_bytes()].concat();
+        // From level 13 on, the first key of the log is its head.
         let batch = service.state().read().scan(&log_keys, None).next().unwrap().0.to_vec();
 
         let full_revision = service.view().revision;
@@ -348,7 +349,9 @@ async fn assert_no_disclosure(level: u16, deletes_logs: bool) -> Vec<(String, Ho
 
 #[tokio::test]
 async fn every_call_discloses_each_kind_of_data_only_to_its_readers() {
-    let permitted = assert_no_disclosure(SUPPORTED_LEVEL, false).await;
+    // Only below level 13 are messages keys, which a watch can deliver.
+    let mut permitted = assert_no_disclosure(state::RELEASE_0_2_LEVEL - 1, false).await;
+    permitted.extend(assert_no_disclosure(SUPPORTED_LEVEL, false).await);
     let (calls, obtained): (BTreeSet<_>, BTreeSet<_>) =
         permitted.into_iter().map(|(call, holder, secret)| (call, (holder, secret))).unzip();
     let expected = ways::calls_with_content();
@@ -363,10 +366,12 @@ async fn every_call_discloses_each_kind_of_data_only_to_its_readers() {
 /// last log leaves no key behind, so that only the history shows that the range was in use.
 #[tokio::test]
 async fn deleted_logs_stay_protected_in_the_history() {
-    for level in [state::RELEASE_0_2_LEVEL - 1, SUPPORTED_LEVEL] {
+    for (level, secret) in
+        [(state::RELEASE_0_2_LEVEL - 1, Secret::Message), (SUPPORTED_LEVEL, Secret::LogName)]
+    {
         let permitted = assert_no_disclosure(level, true).await;
         for (call, holder) in [("SCAN", Holder::Reader), ("WATCH", Holder::Watcher)] {
-            assert!(permitted.contains(&(call.to_owned(), holder, Secret::Message)), "{call}");
+            assert!(permitted.contains(&(call.to_owned(), holder, secret)), "{call}");
         }
     }
 }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use protocol::{
     BulkRequest, Consistency, ErrorCode, Expect, IfNotLeader, ImportBatch, ImportStep, KeyRange,
-    LockMode, LogAction, LogRead, LogRequest, LogRetention, LogStart, LogWrite, MemberChange,
-    Operation, Origin, Request, Response, RetentionChange, Scan, StreamRequest, Wait, Watch, frame,
-    kind,
+    LockMode, LogAction, LogChanges, LogPlace, LogRead, LogRequest, LogRetention, LogScan,
+    LogStart, LogWrite, MemberChange, Operation, Origin, Request, Response, RetentionChange, Scan,
+    StreamRequest, Wait, Watch, frame, kind,
 };
 use service::native::Connection;
 
@@ -47,6 +47,12 @@ pub(super) fn rows(session: u64) -> Vec<Row<Probe>> {
     }
     for request in bulk() {
         add(Need::Administrator, Box::new(move |_, out| request.encode_into(1, out)));
+    }
+    for request in batches(2, "app/k") {
+        add(
+            Need::Administrator,
+            Box::new(move |_, out| request.encode_for(IfNotLeader::Relay, 1, out)),
+        );
     }
     for (need, name) in [(Need::Owner, "app/k"), (Need::Administrator, "other")] {
         for request in keys(name) {
@@ -144,6 +150,14 @@ fn logs(name: &'static str) -> [LogRequest; 9] {
         LogRequest::List(KeyRange::prefix(name)),
         LogRequest::Producers { log: name.into(), names: KeyRange::all() },
         LogRequest::Preview { log: name.into(), change },
+    ]
+}
+
+/// The requests with which a backup reads and watches the batches of logs.
+pub(super) fn batches(revision: u64, name: &'static str) -> [LogRequest; 2] {
+    [
+        LogRequest::Scan(LogScan { revision, position: 0, logs: vec![name.into()] }),
+        LogRequest::Changes(LogChanges { after: 0, revision, from: LogPlace::default() }),
     ]
 }
 

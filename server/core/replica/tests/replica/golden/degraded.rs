@@ -2,10 +2,11 @@
 //! contents that the cluster has without them, which other tests compare with the manifests.
 
 use bytes::Bytes;
+use protocol::{Batch, LogStatus};
 use raft::RecoveryId;
 use replica::membership::LocalMembership;
 use replica::simulated::Recorder;
-use state::{Command, LEVEL_MIN, Origin, Outcome, SUPPORTED_LEVEL, State};
+use state::{BatchRead, Command, LEVEL_MIN, LOG_KEYS, Origin, Outcome, SUPPORTED_LEVEL, State};
 
 use super::contents::Set;
 use crate::cluster::Cluster;
@@ -42,11 +43,16 @@ clusters! {
     named_logs_of_0_1_6: "ae369e1f/named-logs/data",
 }
 
-/// The current state of a node. The reserved keys have its users, znodes and logs.
+/// The position, the time and the value of a message.
+type Message = (u64, u64, Bytes);
+
+/// The current state of a node. The reserved keys have its users and znodes.
 #[derive(PartialEq)]
 struct Current {
-    revision: u64,
+    /// `None` with logs, whose conversion takes revisions.
+    revision: Option<u64>,
     items: Vec<(Bytes, Bytes, [u64; 3])>,
+    logs: Vec<(LogStatus, Vec<Message>)>,
     sessions: Vec<(u64, u64, u64)>,
     locks: usize,
     lock_waits: usize,
@@ -84,8 +90,9 @@ fn check_member_down(set: &Set, absent: u64, expected: &Expected) {
     let leader = await_level(&mut nodes, LEVEL_MIN);
     assert_whole(&mut nodes, expected, "with a member down");
     let (key, value) = (Bytes::from("new"), Bytes::from(vec![7; 1_000]));
+    let revision = nodes.read(leader, State::revision) + 1;
     let put = nodes.outcome(leader, Origin::NONE, &Command::Put { key, value });
-    assert_eq!(put, Outcome::Put { revision: expected.current.revision + 1 });
+    assert_eq!(put, Outcome::Put { revision });
     nodes.start(absent, Recorder::default());
     nodes.reconnect(absent);
     await_level(&mut nodes, SUPPORTED_LEVEL);
@@ -145,13 +152,36 @@ fn assert_whole(nodes: &mut Cluster, expected: &Expected, condition: &str) {
 }
 
 fn current(nodes: &mut Cluster, id: u64) -> Current {
-    let items = nodes.items(id);
+    let (mut items, logs) = (nodes.items(id), logs(nodes, id));
+    items.retain(|(key, ..)| logs.is_empty() || !key.starts_with(LOG_KEYS));
     nodes.read(id, |state| Current {
-        revision: state.revision(),
+        revision: logs.is_empty().then(|| state.revision()),
         items,
+        logs,
         sessions: state.sessions().collect(),
         locks: state.locks_count(),
         lock_waits: state.lock_waits(),
         consumers: state.consumers().map(|(name, revision)| (name.to_vec(), revision)).collect(),
     })
+}
+
+fn logs(nodes: &mut Cluster, id: u64) -> Vec<(LogStatus, Vec<Message>)> {
+    let reads: Vec<(LogStatus, BatchRead)> = nodes.read(id, |state| {
+        state.logs(b"", None).map(|log| (log.status(), log.values_from(0).collect())).collect()
+    });
+    let load = |(status, read): (LogStatus, BatchRead)| {
+        let (loaded, mut found) = (nodes.fetch(id, read.wanted.clone()), Vec::new());
+        for (batch, bytes) in
+            read.finish(&mut loaded.into_iter().flatten()).expect("the values are readable")
+        {
+            let mut messages = Batch::open(&bytes)
+                .expect("the batch is valid")
+                .messages(batch.position, batch.time_ms);
+            while let Some(message) = messages.next(&bytes).expect("the message is valid") {
+                found.push((message.position, message.time_ms, bytes.slice(message.value)));
+            }
+        }
+        (status, found)
+    };
+    reads.into_iter().map(load).collect()
 }

@@ -15,13 +15,12 @@ impl Authorizer {
         self.expects_log_keys = version <= 10;
     }
 
-    /// Checks that the client may read or watch all keys, as it must for the keys of logs.
+    /// Checks that the client may read all keys, as it must for the keys of logs. Changes reach
+    /// further back than any watch, so `watch` alone does not suffice for them.
     pub(super) fn check_batch_query(&self, query: &BatchQuery) -> Result<(), Error> {
-        let verb = match query {
-            BatchQuery::Scan(_) => Verb::Read,
-            BatchQuery::Changes(_) => Verb::Watch,
-        };
-        self.check(&Permission::keys(verb, &[], Some(RESERVED_KEYS)))
+        let check = |verb| self.check(&Permission::keys(verb, &[], Some(RESERVED_KEYS)));
+        check(Verb::Read)?;
+        if matches!(query, BatchQuery::Changes(_)) { check(Verb::Watch) } else { Ok(()) }
     }
 
     /// Fails if `range` is that of a backup which would omit the messages of logs.

@@ -39,6 +39,11 @@ impl State {
         self.store.logs.retained_bytes()
     }
 
+    /// Returns about the size of the trimmed extents that wait for their release.
+    pub fn held_log_bytes(&self) -> u64 {
+        self.store.logs.held_bytes()
+    }
+
     /// Iterates over the logs with trimmed extents, from the first name after `after` on, and wraps
     /// around. Each comes with the command that releases what `hold` allows, if anything, and the
     /// number of those extents.

@@ -36,7 +36,7 @@ impl Execution<'_, '_> {
         mut mark: Mark,
         value: NewValue<'_>,
     ) -> Executed {
-        let (log, position) = (operation.target().0, operation.highest_position());
+        let (log, position) = (operation.log(), operation.highest_position());
         if !self.has_level_13() {
             mark.group = self.join_group(log, head, position, &mark)?;
         }

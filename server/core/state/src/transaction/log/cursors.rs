@@ -102,7 +102,7 @@ impl Execution<'_, '_> {
         stored: Option<Head>,
     ) -> Executed {
         let head = self.head_for_cursor(operation, stored)?;
-        let progress = self.resolve_position(operation.target().0, head, operation.arguments[0])?;
+        let progress = self.resolve_position(operation.log(), head, operation.arguments[0])?;
         self.put_cursor(operation, Cursor { progress, ..Cursor::default() })?;
         self.announce_consumer(operation, head);
         Ok(())
@@ -191,15 +191,13 @@ impl Execution<'_, '_> {
         stored: Option<Head>,
     ) -> Executed<Head> {
         match stored {
-            _ if !self.announces(operation) => self.create_log(operation.target().0, stored),
+            _ if !self.announces(operation) => self.create_log(operation.log(), stored),
             Some(head) if head.is_restoring => Err(AbortReason::LogRestoring),
             Some(head) => Ok(head),
             None => {
                 self.create_root()?;
-                let (name, head) = (
-                    operation.target().0.marker_name(),
-                    Head { is_marker: true, ..Head::default() },
-                );
+                let (name, head) =
+                    (operation.log().marker_name(), Head { is_marker: true, ..Head::default() });
                 self.put_head(LogKeys(&name), head);
                 Ok(head)
             }
@@ -209,7 +207,7 @@ impl Execution<'_, '_> {
     /// Writes the head after a consumer was opened, moved or forgotten. Waiting reads watch the head
     /// but not the cursors, so this ends the read of a fenced consumer, and a commit wakes no reader.
     fn announce_consumer(&mut self, operation: &LogOperation<'_>, head: Head) {
-        let log = operation.target().0;
+        let log = operation.log();
         match (self.announces(operation), head.is_marker) {
             (true, true) => self.put_marker(log, head),
             (true, false) => self.put_head(log, head),

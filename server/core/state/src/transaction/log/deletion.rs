@@ -39,7 +39,7 @@ impl Execution<'_, '_> {
             if keeps_available && !view.is_restoring() {
                 return Err(AbortReason::LogExists);
             }
-            let (due_ms, head) = (view.due_ms(), view.head_from(u64::MAX));
+            let (due_ms, head) = (view.timer_ms(), view.head_from(u64::MAX));
             let Head { deleted, deleted_ms, .. } = head;
             self.move_timer(log, due_ms, None);
             if deleted > 0 && self.has_level_13() {

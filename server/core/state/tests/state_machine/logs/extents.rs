@@ -9,7 +9,7 @@ use state::{
     Restorer, ReusableValues, SUPPORTED_LEVEL, State,
 };
 
-use super::{Pair, append, command, number, produce};
+use super::{Pair, append, batch, command, number, produce};
 use crate::shorthands::abort_reason;
 
 /// Packs all extents that wait for it, and returns their number.
@@ -103,6 +103,20 @@ fn short_logs_take_little_memory() {
 }
 
 #[test]
+fn only_small_values_of_a_log_count_for_the_cache() {
+    let mut pair = pair();
+    let total = |pair: &Pair, bytes: fn(&State, u32) -> u64| -> u64 {
+        (0..2_000).map(|slot| bytes(&pair.node.state, slot)).sum()
+    };
+    (0..100).for_each(|_| _ = pair.append("log", &[&"x".repeat(100)]));
+    let small_bytes = total(&pair, State::live_bytes);
+    pair.append("log", &[&"x".repeat(40_000)]);
+    assert!(small_bytes > 10_000 && total(&pair, State::cacheable_bytes) == small_bytes);
+    assert_eq!((pack(&mut pair.node), total(&pair, State::cacheable_bytes)), (1, 0));
+    assert!(total(&pair, State::live_bytes) > 50_000);
+}
+
+#[test]
 fn packing_changes_neither_the_messages_nor_the_hash() {
     let mut pair = pair();
     interleaved(&mut pair, 1_025);
@@ -116,6 +130,51 @@ fn packing_changes_neither_the_messages_nor_the_hash() {
     restorer.push(&checkpoint(&pair.stepping.state)).unwrap();
     pair.node = Node::of(restorer.finish().unwrap(), pair.stepping.log.clone());
     assert_eq!((pack(&mut pair.node), pair.messages("log")), (2, before.0));
+}
+
+/// Regression: no checkpoint could be read after a client had restored a batch with such a time.
+#[test]
+fn batch_with_the_highest_time_survives_a_snapshot() {
+    let mut pair = pair();
+    pair.write("log", [LogAction::BeginRestore { replace: false }]);
+    let id = pair.node.state.revision();
+    let (time_ms, batch) = (u64::MAX, batch(&["a"]));
+    pair.write("log", [LogAction::RestoreBatch { id, position: 1, time_ms, batch }]);
+    pair.node = restore(&snapshot(&pair.node));
+    assert_eq!(pair.messages("log"), [(1, time_ms, "a".into())]);
+}
+
+/// Regression: a read from a time within the first extent of a restored log reported missed messages.
+#[test]
+fn restored_log_has_discarded_nothing_after_its_first_batch() {
+    let mut pair = pair();
+    pair.write("log", [LogAction::BeginRestore { replace: false }]);
+    let (id, large) = (pair.node.state.revision(), "x".repeat(32 << 10));
+    for (position, message) in (10..).zip(["a", "b", "c", &large]) {
+        let (time_ms, batch) = (position * 10, batch(&[message]));
+        pair.write("log", [LogAction::RestoreBatch { id, position, time_ms, batch }]);
+    }
+    pair.write("log", [LogAction::FinishRestore { id, deleted: 9, floor: 0 }]);
+    let log = pair.node.state.log(b"log").unwrap();
+    assert_eq!(
+        [100, 101].map(|time_ms| log.has_deleted_since(time_ms, pair.now_ms)),
+        [true, false]
+    );
+}
+
+/// Regression: the timer stayed due forever, because it had counted the trimmed batches.
+#[test]
+fn trim_and_append_in_one_write_leave_no_timer_behind() {
+    let (mut pair, [small, large]) = (pair(), [10, 950].map(|kib| "x".repeat(kib << 10)));
+    pair.write("log", [LogAction::Retain(LogRetention { age_ms: 0, bytes: 1 << 20 })]);
+    let positions = [(); 10].map(|()| pair.append("log", &[&small]));
+    pair.write("log", [LogAction::Trim { before: positions[9] }, append(&[&large])]);
+    let trims: Vec<_> = pair.node.state.due_log_trims(pair.now_ms, b"").map(|it| it.1).collect();
+    for trim in &trims {
+        pair.run(Origin::NONE, trim);
+    }
+    assert_eq!(pair.node.state.due_log_trims(pair.now_ms, b"").count(), 0);
+    assert_eq!(pair.values("log").len(), 2);
 }
 
 #[test]
@@ -193,12 +252,29 @@ fn deleted_log_is_held_beside_its_successor_and_then_forgotten() {
     pair.append("log", &["b"]);
     pair.release(LogHold { appended_upto: revision - 1, bytes_max: u64::MAX, ..LogHold::NONE });
     pair.node = restore(&snapshot(&pair.node));
+    let held = pair.node.state.stored_logs(b"").next().unwrap().values_from(0).next().unwrap();
+    let held = held.request().unwrap();
+    assert!(pair.node.state.is_stored_at(&held.key, held.location, held.checksum));
     let stored =
         |state: &State| (state.logs_appended_after(0).count(), state.forgotten_log_revision());
     assert_eq!((stored(&pair.node.state), pair.values("log")), ((2, 0), vec!["b".into()]));
     pair.maintain();
     assert_eq!((stored(&pair.node.state), pair.values("log")), ((1, revision), vec!["b".into()]));
     assert!((0..100).all(|slot| pair.node.state.live_bytes(slot) == 0));
+}
+
+#[test]
+fn forgotten_revision_never_falls() {
+    let mut pair = pair();
+    let [_, newer] = ["older", "newer"].map(|log| {
+        pair.append(log, &["a"]);
+        pair.node.state.revision()
+    });
+    for log in ["newer", "older"] {
+        pair.write(log, [LogAction::Delete]);
+        pair.maintain();
+        assert_eq!(pair.node.state.forgotten_log_revision(), newer);
+    }
 }
 
 #[test]

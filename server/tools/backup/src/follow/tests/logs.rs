@@ -1,16 +1,19 @@
 //! Tests of logs in archives. They pass scripted pages to a recorder, and fold its files.
 
+use std::collections::BTreeMap;
+
 use protocol::{
     BackupBatch, BatchBuilder, BatchPage, Event, Item, LogBatches, LogPlace, StoredBatch,
 };
-use state::LogRecord;
+use state::{LOG_KEYS, LogRecord};
 
 use super::*;
 use crate::audit::{AuditArgs, audit};
 use crate::catalog::{Base, GapNote, Note};
 use crate::follow::cluster::Page;
 use crate::follow::recorder::{Feed, Recorder};
-use crate::format::{Header, Omissions, Writer};
+use crate::format::{Header, KeyRecord, Omissions, Record, Writer};
+use crate::logs::batch_records;
 
 /// An archive with an empty base at revision 0, and the recorder that continues it.
 struct Script {
@@ -91,7 +94,8 @@ fn fold(archive: &Archive, revision: u64) -> (Vec<u64>, Vec<String>) {
     let mut fold = Fold::start(&archive.stored, &plan, &archive.workspace, None).unwrap();
     let (mut positions, mut incomplete) = (Vec::new(), Vec::new());
     while let Some(Record::Key(it)) = fold.next().unwrap() {
-        match LogRecord::decode(&it.key, &it.value).unwrap() {
+        let Some(record) = LogRecord::decode(&it.key, &it.value) else { continue };
+        match record {
             (_, LogRecord::Batch { position }) => positions.push(position),
             (log, LogRecord::Head { is_restoring: true, .. }) => {
                 incomplete.push(String::from_utf8(log.to_vec()).unwrap());
@@ -171,7 +175,7 @@ fn forgotten_log_is_found_by_the_delete_of_its_head() {
     let events =
         [head(1, "gone", Some((1, 0))), head(2, "kept", Some((2, 0))), head(3, "gone", None)];
     let (mut script, mut model) = (Script::new(), Model::new(1));
-    model.0.borrow_mut().revisions.extend(events.clone().map(|it| (Default::default(), vec![it])));
+    model.0.borrow_mut().revisions.extend(events.clone().map(|it| (BTreeMap::new(), vec![it])));
     script.keys(2, events[..2].to_vec());
     let page = BatchPage { revision: 3, forgotten: 1, ..BatchPage::default() };
     script.recorder.logs.find_forgotten(&mut model, &page).unwrap();
@@ -181,6 +185,59 @@ fn forgotten_log_is_found_by_the_delete_of_its_head() {
     let archive = script.archive();
     assert_eq!(fold(&archive, 2).1, ["gone"]);
     assert!(fold(&archive, 3).1.is_empty());
+}
+
+/// Regression: the agent searched only when the highest forgotten revision rose.
+#[test]
+fn log_that_is_forgotten_after_one_with_newer_batches_is_found() {
+    let events = [(1, "a", Some((1, 0))), (2, "b", Some((2, 0))), (3, "b", None), (4, "a", None)];
+    let events = events.map(|(revision, log, it)| head(revision, log, it));
+    let (mut script, mut model) = (Script::new(), Model::new(1));
+    script.keys(2, events[..2].to_vec());
+    for (revision, event) in (1..).zip(&events) {
+        model.0.borrow_mut().revisions.push((BTreeMap::new(), vec![event.clone()]));
+        let page = BatchPage {
+            revision,
+            forgotten: if revision < 3 { 0 } else { 2 },
+            ..BatchPage::default()
+        };
+        script.recorder.logs.find_forgotten(&mut model, &page).unwrap();
+    }
+    script.batches(Vec::new(), None);
+    assert_eq!(fold(&script.archive(), 2).1, ["a", "b"]);
+}
+
+/// Regression: a log that outran the scan failed every base, and so the backup of all keys.
+#[test]
+fn gap_in_a_base_ends_with_the_trim_that_covers_it() {
+    let (mut script, mut base) = (Script::new(), Vec::new());
+    let heads = [(1, 0), (2, 11), (3, 13)].map(|it| head(it.0, "fast", Some((1, it.1))));
+    script
+        .keys(3, [put(1, LOG_KEYS.into(), Some(Bytes::new()))].into_iter().chain(heads).collect());
+    script.batches(vec![log("fast", 1, &[(1, 11), (1, 13), (1, 15)])], None);
+    let header = Header { cluster: CLUSTER, revision: 1, token: 0, created_ms: 1, has_tree: false };
+    let mut writer = Writer::begin(&mut base, &header, &Omissions::default()).unwrap();
+    let Event { key, item, .. } = head(1, "fast", Some((1, 0)));
+    let value = LogRecord::incomplete_head(&item.unwrap().value, 13).unwrap();
+    let head = KeyRecord { key, value, version: 1, ..KeyRecord::default() };
+    let root = KeyRecord {
+        key: LOG_KEYS.into(),
+        create_revision: 1,
+        mod_revision: 1,
+        version: 1,
+        ..KeyRecord::default()
+    };
+    writer.push(&Record::Key(root)).unwrap();
+    for record in batch_records(b"fast", 1, batch(1, 15, 10)).unwrap().into_iter().chain([head]) {
+        writer.push(&Record::Key(record)).unwrap();
+    }
+    assert_eq!(writer.finish().unwrap().logs_with_gaps, 1);
+    script.store.put(&Base { revision: 1, time_ms: 1, bytes: 0 }.name(CLUSTER), &base).unwrap();
+    let mut archive = script.archive();
+    assert_eq!([1, 2].map(|revision| fold(&archive, revision).1), [["fast"], ["fast"]]);
+    assert_eq!(fold(&archive, 3), (vec![15], vec![]));
+    let deep = AuditArgs { deep: true, ..AuditArgs::default() };
+    assert_eq!(audit(&mut archive, &deep).unwrap().problems, [""; 0]);
 }
 
 #[test]

@@ -210,7 +210,10 @@ fn others(stored: &Stored) -> Vec<Way> {
     let (data, children) =
         (ZnodeRequest::get_data(ZNODE, false), ZnodeRequest::get_children(ZNODE, false));
     let names = children.clone().with_opcode(op::GET_CHILDREN);
+    let [scan, changes] = native_calls::batches(stored.full_revision, NAME).map(Way::log);
     vec![
+        scan,
+        changes.watch(),
         Way::log(read(None)),
         Way::log(read(Some(("consumer".into(), stored.consumer_epoch)))),
         Way::log(LogRequest::Producers { log: NAME.into(), names: KeyRange::all() }),
