@@ -181,7 +181,7 @@ fn wrong_clocks_of_a_minority_expire_nothing_early() {
 
 #[test]
 fn pipeline_of_logs_delivers_each_message_once_and_in_order_or_reports_it_missed() {
-    let summary = run_seeds(Profile::Logs, 4);
+    let summary = run_seeds(Profile::Logs, 6);
     for (kind, outcome) in [
         ("log-open", "resumed"),
         ("log-append", "resent"),
@@ -193,10 +193,11 @@ fn pipeline_of_logs_delivers_each_message_once_and_in_order_or_reports_it_missed
         ("log-trim", "applied"),
         ("log-retain", "applied"),
         ("log-merged-batch", "source"),
-        ("log-merged-batch", "copy"),
-        ("log-merged-batch", "trimmed"),
     ] {
         assert!(summary.requests(kind, outcome) > 0, "no {kind} {outcome}: {summary}");
+    }
+    for name in ["packed extents at the end", "nodes that have converted their logs"] {
+        assert!(summary.number(name) > 0, "no {name}: {summary}");
     }
 }
 

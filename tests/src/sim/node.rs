@@ -705,7 +705,7 @@ impl Node {
             member_policy: self.plan.healing_plan.as_ref().map(|healing| healing.policy.clone()),
             stale_reads_max: self.plan.stale_reads_us_max.map(Micros),
             reloads: std::mem::take(&mut self.renewals),
-            tuning: tuning::pick(&self.plan, variant, ctx),
+            tuning: tuning::pick(&self.plan, self.id, variant, ctx),
         };
         let stored = (recovered.as_ref(), loader);
         let replica = Replica::new(options, *engine, stored, membership, SimOutbox::default());

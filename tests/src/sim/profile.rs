@@ -402,6 +402,9 @@ pub struct Plan {
     pub has_overload: bool,
     /// Whether further clients run the [pipeline of logs](super::logs).
     pub has_logs: bool,
+    /// Processes of node 1 that start before this time support only the lowest feature level, so
+    /// the cluster converts its logs during the run.
+    pub upgrade_us: u64,
     /// If set, only this many nodes, starting with the first, have wrong wall clocks. Otherwise any node may.
     pub wrong_clocks: Option<usize>,
     /// The bound on the staleness of reads, in microseconds, if the run has one.
@@ -421,10 +424,10 @@ impl Plan {
             return Plan::new(Profile::Access, seed).with_lock_holders();
         }
         if profile == Profile::Logs {
-            return Plan::new(Profile::Chaos, seed).with_logs();
+            return Plan::of_logs(seed);
         }
         if profile == Profile::Clocks {
-            return Plan::new(Profile::Logs, seed).with_wrong_clocks();
+            return Plan::new(Profile::Chaos, seed).with_logs().with_wrong_clocks();
         }
         if profile == Profile::Quota {
             return Plan { has_quotas: true, ..Plan::new(Profile::Chaos, seed) };
@@ -503,6 +506,7 @@ impl Plan {
             has_quotas: false,
             has_overload: false,
             has_logs: false,
+            upgrade_us: 0,
             wrong_clocks: None,
             stale_reads_us_max: None,
             has_local_watch_workload: seed % 3 == 1,
@@ -558,6 +562,19 @@ impl Plan {
     fn with_logs(self) -> Plan {
         let (duration_us, requests) = (self.duration_us / 3, self.requests / 3);
         Plan { has_logs: true, duration_us, requests, ..self }
+    }
+
+    /// Runs the pipeline under the faults of `chaos`, under those and an upgrade, or under those of
+    /// `rot`.
+    fn of_logs(seed: u64) -> Plan {
+        let faults = if seed % 3 == 2 { Profile::Rot } else { Profile::Chaos };
+        let mut plan = Plan::new(faults, seed).with_logs();
+        if seed % 3 == 1 {
+            // Before the upgrade, the leader's clock alone decides the cluster time.
+            plan.faults.retain(|(fault, _)| *fault != Fault::Machine(Machine::WallJump));
+            (plan.upgrade_us, plan.wrong_clocks) = (plan.duration_us / 3, Some(0));
+        }
+        plan
     }
 
     /// Gives a minority wrong clocks. Transfers let those nodes lead even if no fault deposes a

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use state::{LEVEL_MIN, State};
+
 use super::context::Context;
 use super::counters::Counters;
 use super::members::Changes;
@@ -57,7 +59,7 @@ impl Report {
         nodes: &[Node],
     ) -> Report {
         let mut disk = BTreeMap::new();
-        for (name, count) in nodes.iter().flat_map(numbers_of) {
+        for (name, count) in nodes.iter().flat_map(|node| numbers_of(node, plan)) {
             *disk.entry(name).or_default() += count;
         }
         Report {
@@ -83,10 +85,16 @@ impl Report {
     }
 }
 
-fn numbers_of(node: &Node) -> [(&'static str, u64); 19] {
+fn numbers_of(node: &Node, plan: &Plan) -> [(&'static str, u64); 21] {
     let counters = node.disk().counters();
     let (moved, scrubbed, purged) = node.background_work();
+    let shared = node.replica().map(replica::Replica::state);
+    let state = shared.as_ref().map(|state| state.read());
+    let is_upgraded =
+        plan.upgrade_us > 0 && state.as_ref().is_some_and(|it| it.level() > LEVEL_MIN);
     [
+        ("packed extents at the end", state.map_or(0, |state| count_packed_extents(&state))),
+        ("nodes that have converted their logs", is_upgraded.into()),
         ("writes", counters.writes),
         ("bytes written", counters.bytes_written),
         ("reads", counters.reads),
@@ -107,6 +115,11 @@ fn numbers_of(node: &Node) -> [(&'static str, u64); 19] {
         ("sectors corrupted at crashes", counters.sectors_mangled),
         ("directory entries lost at crashes", counters.entries_dropped),
     ]
+}
+
+fn count_packed_extents(state: &State) -> u64 {
+    let values = state.stored_logs(b"").flat_map(|log| log.values_from(0));
+    values.filter(|value| value.content.batches > 1).count() as u64
 }
 
 /// Statistics aggregated over many seeds.

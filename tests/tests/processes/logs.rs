@@ -4,19 +4,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use client::{
-    Client, Commit, Consumer, Error, ErrorCode, KeyRange, Lifetime, Log, LogRetention, LogStart,
-    Message, Operation, OperationResult, Producer, ProducerOptions,
+    Client, Commit, Consumer, Error, ErrorCode, Lifetime, Log, LogRetention, LogStart, Message,
+    Operation, OperationResult, Producer, ProducerOptions,
 };
 use kit::cluster::Cluster;
-use state::{LOG_KEYS, RESERVED_KEYS};
 use tests::cluster::{Observe, WAIT_TIMEOUT, until};
 use tokio::task::JoinHandle;
 
 use super::snapshots::SMALL;
 use super::{STABLE, nodes, run, three_nodes};
 
-/// Returns the message `index` of a stream. One in 500 is large, which closes a run of small
-/// batches, so that the leader merges them.
+/// Returns the message `index` of a stream. One in 500 is large, which closes an extent of small
+/// batches, so that the nodes pack them.
 fn message(index: u64) -> Vec<u8> {
     let mut value = format!("{index} ").into_bytes();
     value.resize(if index % 500 == 499 { 33 << 10 } else { 40 }, b'.');
@@ -182,10 +181,6 @@ fn member_that_installs_a_snapshot_has_the_messages_cursors_and_trims_of_a_log()
             }
         }
         producer.flush().await.unwrap();
-        // Without a merge, the 50 small batches before the large message have 100 keys.
-        let keys = KeyRange { start: LOG_KEYS.into(), end: Some(RESERVED_KEYS.into()) };
-        let is_merged = async || client.count(0, keys.clone()).await.unwrap().count < 50;
-        until("the small batches are merged", is_merged).await;
         let before = read_all(&log).await;
         assert_messages(&before, 0..510);
         let mut consumer = log.consumer("copier").await.unwrap();

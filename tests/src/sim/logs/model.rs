@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::random::Random;
 
-/// One in this many messages of an untrimmed log is large. Its batch closes a run of small batches,
-/// which the leader then merges. The runs stay below the simulator's smallest limit for an entry.
+/// One in this many messages of an untrimmed log is large. Its batch closes an extent of small
+/// batches, which each node then packs. The extents stay below the smallest limit for an entry.
 const LARGE_INTERVAL: u64 = 64;
 const LARGE_BYTES: usize = 33 << 10;
 

@@ -49,7 +49,7 @@ impl Trimmer {
         let before = before.filter(|_| self.has_retention && random.chance(800_000));
         let action = match before {
             Some(before) => LogAction::Trim { before },
-            // Small limits also close runs early, so the leader merges and trims the same batches.
+            // Small limits also close extents early, so nodes pack and trim the same batches.
             None => LogAction::Retain(LogRetention {
                 age_ms: *random.pick(&[0, 500, 3_000]),
                 bytes: *random.pick(&[4 << 10, 8 << 10, 16 << 10, 64 << 10]),

@@ -1,15 +1,19 @@
 //! Picks the step sizes and thresholds of a process.
 
+use raft::NodeId;
 use replica::Tuning;
-use state::StateTuning;
+use state::{LEVEL_MIN, StateTuning};
 
 use crate::sim::context::Context;
 use crate::sim::profile::degraded::{Condition, Scenario};
 use crate::sim::profile::{Plan, Profile};
 
 /// Returns the tuning of one process. `variant` differs between nodes, and between their starts.
-pub(super) fn pick(plan: &Plan, variant: u64, ctx: &Context) -> Tuning {
+pub(super) fn pick(plan: &Plan, node: NodeId, variant: u64, ctx: &Context) -> Tuning {
     let mut tuning = Tuning { turn_keys: plan.turn_keys, ..Tuning::default() };
+    if node == NodeId(1) && ctx.now_us() < plan.upgrade_us {
+        tuning.level_max = LEVEL_MIN;
+    }
     if plan.capacity.is_some() {
         // The states are large enough for the step sizes and thresholds of production.
         return tuning;
