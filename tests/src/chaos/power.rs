@@ -25,11 +25,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::ledger::Ledger;
+use self::messages::Messages;
 use self::returns::Returns;
 use crate::cluster::{Observe, WAIT_TIMEOUT, poll_for};
 use crate::sim::random::Random;
 
 mod ledger;
+mod messages;
 mod returns;
 mod wal;
 
@@ -102,16 +104,20 @@ pub struct Report {
     /// The number of blocks that the cuts found in the disks' caches.
     cached_blocks: u64,
     acknowledged: u64,
+    messages: u64,
     is_encrypted: bool,
     returns: Option<returns::Counts>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { cuts, cached_blocks, acknowledged, is_encrypted, returns } = self;
+        let Report { cuts, cached_blocks, acknowledged, messages, is_encrypted, returns } = self;
         writeln!(f, "storage    {}", if *is_encrypted { "encrypted" } else { "plaintext" })?;
         writeln!(f, "faults     {cuts} power cuts, with {cached_blocks} blocks not flushed")?;
         returns.iter().try_for_each(|counts| writeln!(f, "log files  {counts}"))?;
+        if *messages > 0 {
+            writeln!(f, "messages   {messages} acknowledged")?;
+        }
         write!(f, "writes     {acknowledged} acknowledged, no data lost")
     }
 }
@@ -147,8 +153,9 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     let ledger = Arc::new(Mutex::new(Ledger::new(random.split())));
     let directories = cluster.ids().into_iter().map(|id| cluster.data(id)).collect();
     let returns = options.return_files.then(|| Returns::new(directories, random.split()));
+    let (messages, report) = Default::default();
     let mut test =
-        PowerTest { cluster, disks, key_file, ledger, returns, random, report: Report::default() };
+        PowerTest { cluster, disks, key_file, ledger, messages, returns, random, report };
     for round in 0.. {
         if test.returns.as_ref().map_or(round, |it| it.counts.in_returns) >= options.cuts {
             break;
@@ -162,7 +169,13 @@ pub async fn run(options: &Options, program: &Path) -> Result<Report, String> {
     let acknowledged = test.ledger.lock().acknowledged();
     let is_encrypted = test.cluster.log(1).contains("the data directory is encrypted");
     let returns = test.returns.map(|returns| returns.counts);
-    Ok(Report { acknowledged, is_encrypted, returns, ..test.report })
+    Ok(Report {
+        acknowledged,
+        messages: test.messages.acknowledged(),
+        is_encrypted,
+        returns,
+        ..test.report
+    })
 }
 
 struct PowerTest {
@@ -171,6 +184,7 @@ struct PowerTest {
     disks: Vec<Disk>,
     key_file: Option<PathBuf>,
     ledger: Arc<Mutex<Ledger>>,
+    messages: Messages,
     returns: Option<Returns>,
     random: Random,
     report: Report,
@@ -196,7 +210,9 @@ impl PowerTest {
             self.cluster.start_node(id);
         }
         self.cluster.leader().await;
-        ledger::check(&self.ledger, &self.cluster.client().with_timeout(WAIT_TIMEOUT)).await
+        let client = self.cluster.client().with_timeout(WAIT_TIMEOUT);
+        ledger::check(&self.ledger, &client).await?;
+        self.messages.check(&client).await
     }
 
     /// Writes, cuts the power and restores it. Returns the node that led when the writes began.
@@ -206,6 +222,10 @@ impl PowerTest {
         let goal = self.ledger.lock().acknowledged() + self.random.within(&(100..=500));
         for _ in 0..WRITERS {
             writers.spawn(ledger::write(Arc::clone(&self.ledger), client.clone()));
+        }
+        // The retained messages would keep the log files that a drain must free.
+        if self.returns.is_none() {
+            writers.spawn(self.messages.clone().write(client.clone()));
         }
         wait_until("the writes make progress", || self.ledger.lock().acknowledged() >= goal)
             .await?;
