@@ -116,8 +116,6 @@ class Proxy:
         """The limit that the nodes appear to have on the requests of one connection."""
         self.corrupts_batches = False
         """Whether the first message of each page of a log gets a wrong length."""
-        self.spans_max = 0
-        """The most spans in the first batch of any page of a log; at least 128 if the batch had that many."""
         self.dead_hosts = 0
         """New connections lead to a dead host, unless the client already has this many such connections open."""
         self._dead_ends: set[asyncio.StreamWriter] = set()
@@ -314,7 +312,6 @@ class Proxy:
             elif request and request.opens_stream:
                 connection.streams.add(frame.request_id)
             if frame.kind == REPLIES["log_page"] and len(frame.data) > BATCH_OFFSET:
-                self.spans_max = max(self.spans_max, frame.data[BATCH_OFFSET + 2])
                 frame = frame._replace(data=_corrupt_batch(frame.data)) if self.corrupts_batches else frame
             # Losing a progress report would not test whether events are delivered again.
             is_progress = is_events and len(frame.data) == PROGRESS_BYTES

@@ -105,7 +105,6 @@ class Run:
             "limit_rate": lambda step: proxy.limit_rate(step["bits_per_second"]),
             "count_streams": lambda _: proxy.count_streams(),
             "corrupt_batches": lambda _: setattr(proxy, "corrupts_batches", True),
-            "count_spans": lambda _: proxy.spans_max,
             "heal": lambda _: proxy.heal(),
             "lose_reply": lambda step: setattr(proxy, "reply_to_lose", (REPLIES[step["reply"]], step["then"])),
             "count_requests": lambda step: proxy.requests[step["request"]],

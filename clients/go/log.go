@@ -20,8 +20,7 @@ type Log struct {
 	name string
 }
 
-// LogStatus is the extent, retention and consumers of a log. A count that starts within a merged
-// batch is an estimate.
+// LogStatus is the size, retention and consumers of a log.
 type LogStatus struct {
 	Name string
 	// First is the position at which the retained messages begin, or 0 if there are none.
@@ -55,7 +54,7 @@ type ProducerStatus struct {
 	Count uint64
 }
 
-// Retention has the limits beyond which the cluster trims a log, in whole batches and regardless of
+// Retention has the limits beyond which the cluster trims a log, in whole extents and regardless of
 // its consumers. In a [LogStatus], 0 is no limit. In [Log.Retain], 0 keeps the current limit.
 type Retention struct {
 	// Age is how long a message is retained at least.

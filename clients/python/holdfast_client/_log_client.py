@@ -254,7 +254,7 @@ class Log(LogHandle):
     def retain(self, *, age: float | None | Keep = KEEP, size_bytes: int | None | Keep = KEEP, timeout: float | None = None) -> None:
         """Sets one or both retention limits, and applies them. An omitted limit is kept, and `None` removes a limit.
 
-        The cluster discards whole batches, oldest first, once they are `age` seconds old or the log exceeds `size_bytes`.
+        The cluster discards whole extents of batches, oldest first, once they are `age` seconds old or the log exceeds `size_bytes`.
         """
         return self._runner.run(self._state.retain(age, size_bytes, timeout))
 

@@ -53,7 +53,7 @@ class ProducerStatus(NamedTuple):
 
 
 class LogStatus(NamedTuple):
-    """The extent, retention and consumers of a log. A count that starts within a merged batch is an estimate."""
+    """The size, retention and consumers of a log."""
 
     name: bytes
     first: u64
