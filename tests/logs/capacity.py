@@ -1,4 +1,4 @@
-"""A billion messages, small batches, retention and idle logs."""
+"""A billion messages, small batches, short logs, retention, a slow producer and idle logs."""
 
 import os
 import re
@@ -13,10 +13,11 @@ from harness.network import fetch
 from harness.servers import Port
 from limits.figures import Figure
 
-from logs.probes import cpu_seconds, disk_bytes, highest, metrics, sampling
+from logs.probes import cpu_seconds, disk_bytes, files, highest, metrics, sampling
 from logs.setup import GIB, Setup, note, note_median
 
 KEY_MEMORY = 'holdfast_memory_bytes{use="keys"}'
+HISTORY_MEMORY = 'holdfast_memory_bytes{use="history"}'
 RESIDENT_MEMORY = "holdfast_process_resident_memory_bytes"
 MIB = 1 << 20
 
@@ -75,14 +76,42 @@ def small_batches(setup: Setup) -> Iterator[Figure]:
         with sampling(partial(highest, cluster, KEY_MEMORY), 0.5) as key_memory:
             note("appends", measure("log produce", appends=1024)["messages_per_s"], "batches/s")
             note("reads", measure("log read", unordered=True)["messages_per_s"], "messages/s")
-        wait_until("the merges end", partial(is_unchanging, cluster))
+        wait_until("the cluster is idle", partial(is_unchanging, cluster))
         note("keys", highest(cluster, "holdfast_keys"))
         note("peak key memory", max(key_memory) / MIB, "MiB")
-        note("history memory", highest(cluster, 'holdfast_memory_bytes{use="history"}') / MIB, "MiB")
+        note("history memory", highest(cluster, HISTORY_MEMORY) / MIB, "MiB")
         note("resident memory", highest(cluster, RESIDENT_MEMORY) / MIB, "MiB")
         key_bytes = highest(cluster, KEY_MEMORY)
         require(key_bytes > 0, f"the nodes do not report {KEY_MEMORY}")
         yield Figure("bytes of key memory per message", key_bytes / (2 * per_log), maximum=2)
+
+
+def single_messages(setup: Setup) -> Iterator[Figure]:
+    with setup.cluster(3).running() as cluster:
+        appends = partial(setup.measure, cluster, "log produce", appends=1000, messages=setup.sizes.round_messages // 2)
+        puts = partial(setup.measure, cluster, "run", op="put", connections=30, inflight=33, seconds=4)
+        rounds = [(appends()["messages_per_s"], puts()["ops_per_s"]) for _ in range(setup.rounds)]
+    append_rate = note_median("appends of 1,000 callers", (pair[0] for pair in rounds), "messages/s")
+    put_rate = note_median("puts at 30 × 33", (pair[1] for pair in rounds), "puts/s")
+    yield Figure("single messages ÷ puts", append_rate / put_rate, minimum=0.5)
+
+
+def short_logs(setup: Setup) -> Iterator[Figure]:
+    logs, messages = setup.sizes.short_logs, 100
+    with setup.cluster(3).running() as cluster:
+        setup.measure(cluster, "log produce", logs=logs, messages=messages, message_bytes=100, appends=256)
+        wait_until("the cluster is idle", partial(is_unchanging, cluster))
+        used = sum(highest(cluster, series) for series in (KEY_MEMORY, HISTORY_MEMORY))
+        note("resident memory", highest(cluster, RESIDENT_MEMORY) / MIB, "MiB")
+    yield Figure("bytes of memory per message", used / (logs * messages), maximum=60)
+
+
+def slow_producer(setup: Setup) -> Iterator[Figure]:
+    with setup.cluster(3).running() as cluster, setup.cluster(3).running() as empty:
+        setup.measure(cluster, "log produce", rate=100, messages=setup.sizes.slow_messages, message_bytes=200)
+        used, new = (max(disk_bytes(it.data(node)) for node in it.nodes) for it in (cluster, empty))
+    note("disk use", used / MIB, "MiB")
+    yield Figure("disk use ÷ a new node's", used / new, maximum=1.5)
 
 
 def is_unchanging(cluster: Cluster) -> bool:
@@ -92,28 +121,40 @@ def is_unchanging(cluster: Cluster) -> bool:
 
 
 def retention(setup: Setup) -> Iterator[Figure]:
+    for listeners in ([], [Port.ETCD]):
+        note("etcd ports", len(listeners))
+        yield from retain_beside_key(setup, setup.cluster(setup.nodes, listeners=listeners))
+
+
+def retain_beside_key(setup: Setup, nodes: Cluster) -> Iterator[Figure]:
     limit, message_bytes = setup.sizes.retained_bytes, 256
-    messages = 10 * limit // message_bytes
-    with setup.cluster(setup.nodes).running() as cluster:
+    messages = 20 * limit // message_bytes
+    with nodes.running() as cluster:
         measure = partial(setup.measure, cluster, messages=messages, message_bytes=message_bytes)
+        first_revision = cluster.cli("put", "busy", "first")["revision"]
         with (
             sampling(lambda: max(disk_bytes(cluster.data(node)) for node in cluster.nodes), 0.05) as disk,
-            sampling(partial(highest, cluster, "holdfast_history_seconds"), 0.5) as history,
+            sampling(lambda: len(list(files(cluster.data(1) / "seg"))), 0.05) as file_counts,
+            sampling(lambda: cluster.run("put", "busy", "x" * 100), 0.1),
+            sampling(partial(highest, cluster, RESIDENT_MEMORY), 0.5) as resident,
         ):
             note("appends", measure("log produce", retain_bytes=limit)["messages_per_s"] * message_bytes / 1e6, "MB/s")
+        note("peak resident memory", max(resident) / MIB, "MiB")
+        steady = file_counts[len(file_counts) // 2 :]
+        note("range of the number of log files in the second half of the run", max(steady) - min(steady))
+        require(cluster.run("get", "busy", f"--revision={first_revision}").strip() == "first", "the key has lost its history")
         errors = failed_requests(cluster)
         wait_until("the trims end", partial(is_unchanging, cluster))
         retained = measure("log read", trimmed=True)["messages"] * message_bytes
         require(limit / 2 < retained <= limit, f"a log with a limit of {limit} bytes retains {retained} bytes")
         note("retained messages", retained / GIB, "GiB")
-        note("shortest history in the second half of the run", min(history[len(history) // 2 :]), "s")
         # Neither is a rejection: the client finds the leader, or repeats a batch that overtook its predecessor.
         for code in ("not_leader", "too_many_requests"):
             note(f"requests that were repeated after {code}", errors.pop(code, 0))
         for code, count in errors.items():
             note(f"requests that failed with {code}", count)
         yield Figure("rejected appends", errors.total(), maximum=0)
-        yield Figure("peak disk use of a node in GiB", max(disk) / GIB, maximum=3.5)
+        yield Figure("peak disk use of a node in GiB", max(disk) / GIB, maximum=3)
 
 
 def failed_requests(cluster: Cluster) -> Counter[str]:

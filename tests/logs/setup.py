@@ -24,12 +24,14 @@ class Sizes:
     """The targets hold for the defaults. Each field is a command-line option."""
 
     warm_up_messages: int = size(10_000_000, "kafka: messages that warm Kafka up")
-    round_messages: int = size(1_000_000, "kafka: messages of each producer in each round")
+    round_messages: int = size(1_000_000, "kafka: messages of each producer in each round; single-messages: half as many")
     tail_messages: int = size(3_000, "kafka: measured messages of each latency round")
     billion_messages: int = size(1_000_000_000, "billion: messages")
     restart_keys: int = size(1_000_000, "billion: keys of the node to compare with")
     batches: int = size(10_000_000, "small-batches: batches in both logs together")
-    retained_bytes: int = size(GIB, "retention: the log's limit; ten times as much is appended")
+    retained_bytes: int = size(GIB, "retention: the log's limit; 20 times as much is appended")
+    short_logs: int = size(4_000, "short-logs: logs")
+    slow_messages: int = size(180_000, "slow-producer: messages")
     idle_logs: int = size(10_000, "idle: logs")
     idle_ms: int = size(4_000, "idle: length of each round")
     stored_bytes: int = size(5_000_000_000, "operations: size of both logs together")
@@ -46,8 +48,8 @@ class Setup:
     # The size of the clusters for which the targets specify none.
     nodes: int
 
-    def cluster(self, nodes: int, flags: Sequence[str] = ()) -> Cluster:
-        return Cluster(str(self.holdfast), nodes, flags, [Port.METRICS], parent=self.work)
+    def cluster(self, nodes: int, flags: Sequence[str] = (), listeners: Sequence[Port] = ()) -> Cluster:
+        return Cluster(str(self.holdfast), nodes, flags, [Port.METRICS, *listeners], parent=self.work)
 
     def bench_command(self, cluster: Cluster, command: str, **options: object) -> list[str]:
         """A command of `holdfast-bench`. The option `a_b=1` becomes `--a-b=1`, and `a_b=True` becomes `--a-b`."""
