@@ -342,6 +342,16 @@ groups:
           summary: "{{ $labels.instance }} has missed changes"
           description: "The cluster compacted changes before the agent read them, so some points in time cannot be restored. The agent takes a new base automatically, and `holdfast backup list URL` shows the gap. Retain more history, or raise --spool-bytes-max."
 
+      - alert: HoldfastBackupLogGap
+        expr: |
+          increase(holdfast_backup_log_losses_total[1h]) > 0
+          or holdfast_backup_log_losses_total > 0 unless holdfast_backup_log_losses_total offset 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has missed messages of a log"
+          description: "A log discarded messages before the agent read them, so that log is incomplete at some points in time. `holdfast backup list URL` names it. Raise its retention, or give the agent a faster link to the cluster and the store."
+
       - alert: HoldfastBackupObjectsLost
         expr: |
           increase(holdfast_backup_object_losses_total[1h]) > 0

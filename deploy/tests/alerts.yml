@@ -564,6 +564,19 @@ tests:
         eval_time: 140m
         exp_samples: []
 
+  - name: messages of a log are lost in a running follower, and at the start of another
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_log_losses_total{job="holdfast-backup",instance="a"}', values: 0x69 1x80}
+      - {series: 'holdfast_backup_log_losses_total{job="holdfast-backup",instance="b"}', values: _x70 1x80}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastBackupLogGap",alertstate="firing"})
+        eval_time: 69m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastBackupLogGap",alertstate="firing"})
+        eval_time: 71m
+        exp_samples: [{labels: '{instance="a",job="holdfast-backup",severity="warning"}', value: 1}, {labels: '{instance="b",job="holdfast-backup",severity="warning"}', value: 1}]
+
   - name: objects are lost in a running follower, and at the start of another
     interval: 1m
     input_series:
