@@ -322,7 +322,7 @@ class Driver:
 
     async def do_producer(self, on: Any, request: Json) -> Any:
         conditions = [condition_of(request["require"])] if "require" in request else []
-        producer = self._handles[request["as"]] = await done(on.producer(require=conditions, **pick(request, "name", "timeout")))
+        producer = self._handles[request["as"]] = await done(on.producer(require=conditions, **pick(request, "name", "linger", "timeout")))
         return producer.resumed_count
 
     async def do_send(self, on: Any, request: Json) -> None:

@@ -5,7 +5,7 @@ package holdfast
 // Invariants:
 //   - Batches get their sequence numbers, and are completed, in the order of their messages.
 //   - At most producerWindow batches are in flight, counted from the oldest incomplete one.
-//   - While the producer has an open batch, it also has a sealed one, whose end will send it.
+//   - While the producer has an open batch, it also has a sealed one or a timer, whose end will send it.
 //   - A producer with an incomplete batch is in its client's producerSet.
 //   - A buffer is reused only after the last call that refers to it has returned.
 
@@ -42,6 +42,9 @@ type ProducerOptions struct {
 	// Timeout limits the retries of each batch, during an outage or while the disk, the memory or a
 	// quota is full. The default is 2 minutes.
 	Timeout time.Duration
+	// Linger makes an idle producer wait this long for further messages before it sends a batch. A
+	// full batch, a flush and a close do not wait.
+	Linger time.Duration
 }
 
 // Producer appends messages exactly once and in the order of the calls of [Producer.Send], also
@@ -55,6 +58,7 @@ type Producer struct {
 	name         string
 	requirements []Op
 	timeout      time.Duration
+	linger       time.Duration
 	resumedCount uint64
 	// A batch is sealed before it exceeds batchBytes, unless it has only one message.
 	batchBytes, messageBytesMax int
@@ -93,6 +97,8 @@ type producerBatch struct {
 	producer *Producer
 	// builder is nil once the batch is complete, so that receipts do not keep its memory.
 	builder *packed.Builder
+	// timer is nil, or seals the batch when the producer has lingered.
+	timer *time.Timer
 	// deadline is set when the batch is first sent.
 	deadline time.Time
 	// answered is set when the batch's call has returned first or err.
@@ -114,7 +120,10 @@ func (l Log) NewProducer(ctx context.Context, options ProducerOptions) (*Produce
 	if options.Timeout < 0 {
 		return nil, notDone(ErrBadRequest, "the producer's timeout %v is negative", options.Timeout)
 	}
-	p := &Producer{log: l.withoutSession(), name: options.Name, timeout: cmp.Or(options.Timeout, producerTimeoutDefault)}
+	if options.Linger < 0 {
+		return nil, notDone(ErrBadRequest, "the producer's linger time %v is negative", options.Linger)
+	}
+	p := &Producer{log: l.withoutSession(), name: options.Name, linger: options.Linger, timeout: cmp.Or(options.Timeout, producerTimeoutDefault)}
 	opened, err := p.log.open(ctx, cursor{name: options.Name})
 	if err != nil {
 		return nil, err
@@ -165,7 +174,7 @@ func (p *Producer) Send(ctx context.Context, message []byte) (Receipt, error) {
 	}
 	receipt := Receipt{p.open, p.open.builder.Count()}
 	if p.open.builder.Add(message); len(p.sealed) == 0 {
-		p.seal()
+		p.sealAfterLinger()
 	}
 	return receipt, nil
 }
@@ -331,8 +340,26 @@ func (p *Producer) wakeSenders() {
 // seal ends the open batch, if there is one, and sends it as soon as the window allows.
 func (p *Producer) seal() {
 	if p.open != nil {
+		if p.open.timer != nil {
+			p.open.timer.Stop()
+		}
 		p.sealed, p.open = append(p.sealed, p.open), nil
 		p.dispatch()
+	}
+}
+
+// sealAfterLinger seals the open batch of an idle producer, at once or with a timer.
+func (p *Producer) sealAfterLinger() {
+	if b := p.open; p.linger == 0 {
+		p.seal()
+	} else if b != nil && b.timer == nil {
+		b.timer = time.AfterFunc(p.linger, func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if p.open == b {
+				p.seal()
+			}
+		})
 	}
 }
 
@@ -375,9 +402,9 @@ func (p *Producer) settle() {
 		p.wakeSenders()
 	}
 	if p.dispatch(); len(p.sealed) == 0 {
-		p.seal()
+		p.sealAfterLinger()
 	}
-	if len(p.sealed) == 0 {
+	if len(p.sealed) == 0 && p.open == nil {
 		p.log.kv.client.producers.remove(p)
 	}
 }

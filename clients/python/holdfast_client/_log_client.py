@@ -194,14 +194,18 @@ class Log(LogHandle):
         """
         return self._runner.run(self._state.append(messages, after, operations, timeout))
 
-    def producer(self, name: Text | None = None, *, require: Iterable[Condition] = (), timeout: float | None = None) -> Producer:
+    def producer(
+        self, name: Text | None = None, *, require: Iterable[Condition] = (), linger: float = 0.0, timeout: float | None = None
+    ) -> Producer:
         """Opens a `Producer`. With a `name`, it fences the previous producer of that name, and can `resume` its input.
 
         Each batch is stored only if all conditions in `require` are true, such as `holds(lock.name, lock.token)`. `timeout` limits
         this call (default: the client's timeout) and the retries of each batch (default: 120 s).
+
+        An idle producer waits `linger` seconds for further messages before it sends a batch. A full batch, a flush and a close do not wait.
         """
         flush_at_child_exit()
-        opening = ProducerState.open(self._runner.core, self.name, name, require, timeout)
+        opening = ProducerState.open(self._runner.core, self.name, name, require, timeout, linger)
         return self._runner.run(then(opening, lambda state: self._producer(self._runner, state)))
 
     def reader(

@@ -11,6 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 from collections import OrderedDict, deque
@@ -74,6 +75,8 @@ class Batch:
         self.was_fenced = False
         self.position = 0
         """The position of the first message, once the batch is stored."""
+        self.due = Signal()
+        """Notified when the producer must stop lingering over this batch."""
         self.finished = Signal()
 
     def finish(self) -> None:
@@ -101,6 +104,8 @@ class ProducerState:
         self._has_accepted = False
         self._requirements = requirements
         self._timeout = timeout
+        self._linger = 0.0
+        """How long an idle producer waits for further messages."""
         self._batch_bytes = min(BATCH_BYTES, room)
         self._process = current_process()
         self._batches: deque[Batch] = deque()
@@ -116,18 +121,25 @@ class ProducerState:
         self._begin_epoch(opened)
 
     @classmethod
-    def open(cls, core: Core, log: bytes, name: Text | None, require: Iterable[Condition], timeout: float | None) -> Flow[ProducerState]:
+    def open(
+        cls, core: Core, log: bytes, name: Text | None, require: Iterable[Condition], timeout: float | None, linger: float = 0.0
+    ) -> Flow[ProducerState]:
+        check(0 <= linger < float("inf"), f"invalid linger time {linger}: expected a number of seconds that is not negative")
         check(name is None or bool(name), "a producer's name cannot be empty; omit it for an unnamed producer")
         cursor, requirements = to_bytes(name or b""), list(map(Require, require))
         for requirement in requirements:
             _size_of(requirement)  # An invalid condition must raise before the open fences the previous producer.
-        return cls._open(core, log, cursor, requirements, timeout)
+        return cls._open(core, log, cursor, requirements, timeout, linger)
 
     @classmethod
-    def _open(cls, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float | None) -> Flow[ProducerState]:
+    def _open(
+        cls, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float | None, linger: float
+    ) -> Flow[ProducerState]:
         opened = yield from _write(core, log, OpenCursor(CursorKind.PRODUCER, name), core.until(timeout))
         checksum = (yield from _read_checksum(core, log, name, opened.number, timeout)) if name else None
-        return cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened, checksum)
+        producer = cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened, checksum)
+        producer._linger = linger
+        return producer
 
     def begin_resume(self) -> Resumption:
         self._check_unused()
@@ -157,6 +169,7 @@ class ProducerState:
             batch.size += size
             batch.values.append(value)
         else:
+            self._stop_lingering()
             batch = Batch([value], HEADER_BYTES_MAX + size)
             self._has_accepted = True
             self._core.unflushed.add(self)
@@ -166,6 +179,7 @@ class ProducerState:
         if self._core.closed:  # A signal handler has closed the client, before or after the message was queued.
             raise error_of(CLOSED._replace(certainty=Certainty.UNKNOWN))
         if self._process.is_exiting:
+            self._stop_lingering()
             yield from self._await_batch(batch, self._deadline(timeout))
         return batch, index
 
@@ -179,6 +193,7 @@ class ProducerState:
         if self._callers and not (yield from self._await_turn(until, needs_room=False)):
             raise _still_sending()
         if self._batches:
+            self._stop_lingering()
             yield from self._await_batch(self._batches[-1], until)
         else:
             self._report_error()
@@ -201,10 +216,12 @@ class ProducerState:
     def abandon(self) -> None:
         """Refuses further messages. The queued ones are still sent."""
         self._is_closed = True
+        self._stop_lingering()
 
     def drain(self, until: float) -> Flow[None]:
         """Waits until the queued messages are stored or have failed, or until the deadline. Never raises."""
         last = self._batches[-1] if self._batches else None
+        self._stop_lingering()
         while last and not last.finished.was_notified and self._core.now < until:
             yield from self._pause(last.finished, until)
         if not self._batches and not self._error:
@@ -300,6 +317,17 @@ class ProducerState:
             self._core.spawned.append(self._work())
             self._is_starting = True
 
+    def _stop_lingering(self) -> None:
+        # A finalizer may call this while another thread removes the last batch.
+        with contextlib.suppress(IndexError):
+            self._batches[-1].due.notify()
+
+    def _await_linger(self, batch: Batch, dismissed: Signal) -> Flow[None]:
+        until = self._core.now + self._linger
+        while self._core.now < until and not batch.due.was_notified and not dismissed.was_notified:
+            yield Wait(until, latches=(batch.due, dismissed))
+        batch.due.notify()
+
     def _dismiss_worker(self) -> None:
         if self._worker:
             self._worker.notify()
@@ -315,6 +343,9 @@ class ProducerState:
             oldest = self._batches[0]
             if oldest.position:
                 self._finish_oldest()
+                continue
+            if self._linger and not oldest.due.was_notified:
+                yield from self._await_linger(oldest, dismissed)
                 continue
             try:
                 yield from self._retry_while_full(lambda until: self._send_batches(until, dismissed), dismissed)

@@ -75,7 +75,7 @@ func (d *driver) onLog(ctx context.Context, log holdfast.Log, r request) (any, e
 	case "forget_producer":
 		return nil, log.ForgetProducer(ctx, r.Name)
 	case "producer":
-		options := holdfast.ProducerOptions{Name: r.Name, Timeout: r.Timeout.duration()}
+		options := holdfast.ProducerOptions{Name: r.Name, Timeout: r.Timeout.duration(), Linger: r.Linger.duration()}
 		if r.Require != nil {
 			options.Require = []holdfast.Cond{r.Require.condition()}
 		}

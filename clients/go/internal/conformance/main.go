@@ -25,6 +25,7 @@ type request struct {
 
 	Endpoints []string
 	Timeout   seconds
+	Linger    seconds
 	CACert    string
 	ReadFrom  string `json:"read_from"`
 

@@ -31,13 +31,14 @@ pub struct ProducerOptions {
     name: Option<Bytes>,
     requirements: Vec<Operation>,
     timeout: Duration,
+    linger: Duration,
 }
 
 /// Appends a stream of messages to a log, exactly once and in the order of the calls, also across
 /// failovers. Created by [`Log::producer`](crate::Log::producer).
 ///
-/// An idle producer sends a message immediately. Otherwise it collects batches of up to 500 KiB, and
-/// keeps up to 5 of them in flight.
+/// An idle producer sends a message immediately, unless it [lingers](ProducerOptions::linger).
+/// Otherwise it collects batches of up to 500 KiB, and keeps up to 5 of them in flight.
 ///
 /// A batch is retried until the producer's timeout, also while the cluster is full or a quota is
 /// exceeded. The first batch that fails ends the producer. All messages behind it and all later calls
@@ -68,7 +69,8 @@ pub struct Producer {
 impl ProducerOptions {
     /// Creates the options of an unnamed producer without conditions.
     pub fn new() -> ProducerOptions {
-        ProducerOptions { name: None, requirements: Vec::new(), timeout: TIMEOUT_DEFAULT }
+        let (timeout, linger) = (TIMEOUT_DEFAULT, Duration::ZERO);
+        ProducerOptions { name: None, requirements: Vec::new(), timeout, linger }
     }
 
     /// Names the producer. Opening it fences its predecessor, whose batches then fail with
@@ -89,6 +91,13 @@ impl ProducerOptions {
         self.timeout = timeout;
         self
     }
+
+    /// Makes an idle producer wait this long for further messages before it sends a batch. A full
+    /// batch, a flush and a close do not wait. The default is no wait.
+    pub fn linger(mut self, linger: Duration) -> ProducerOptions {
+        self.linger = linger;
+        self
+    }
 }
 
 impl Default for ProducerOptions {
@@ -103,7 +112,7 @@ impl Producer {
         log: Bytes,
         options: ProducerOptions,
     ) -> Result<Producer> {
-        let ProducerOptions { name, requirements, timeout } = options;
+        let ProducerOptions { name, requirements, timeout, linger } = options;
         if name.as_ref().is_some_and(Bytes::is_empty) {
             let message = "a producer's name must not be empty";
             return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
@@ -127,7 +136,7 @@ impl Producer {
         let channel = client.producers().add(log, resumed.as_ref().map(|it| it.checksum));
         let sender = Sender::new(
             &client,
-            timeout,
+            (timeout, linger),
             Arc::clone(&channel),
             requirements,
             cursor,

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use protocol::{
     CURSOR_WINDOW, Certainty, CursorKind, ErrorCode, LogAction, LogRequest, LogWrite, Operation,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::call::{self, Cursor, Started};
 use crate::client::Client;
@@ -34,12 +34,19 @@ pub(super) struct Sender {
     /// A client with the producer's timeout.
     client: Client,
     timeout: Duration,
+    linger: Linger,
     channel: Arc<Channel>,
     requirements: Vec<Operation>,
     cursor: Cursor,
     /// The cursor's count of messages, including the ones in flight.
     progress: u64,
     in_flight: VecDeque<InFlight>,
+}
+
+/// The wait of an idle producer for further messages.
+struct Linger {
+    duration: Duration,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 struct InFlight {
@@ -57,14 +64,15 @@ struct InFlight {
 impl Sender {
     pub(super) fn new(
         client: &Client,
-        timeout: Duration,
+        (timeout, linger): (Duration, Duration),
         channel: Arc<Channel>,
         requirements: Vec<Operation>,
         cursor: Cursor,
         progress: u64,
     ) -> Sender {
         let (client, in_flight) = (client.with_timeout(timeout), VecDeque::new());
-        Sender { client, timeout, channel, requirements, cursor, progress, in_flight }
+        let linger = Linger { duration: linger, timer: None };
+        Sender { client, timeout, linger, channel, requirements, cursor, progress, in_flight }
     }
 
     /// Sends all messages, and then deletes an unnamed cursor within the timeout of `client`.
@@ -122,14 +130,19 @@ impl Sender {
         while !waits_for_space && self.in_flight.len() < CURSOR_WINDOW {
             let mut queue = self.channel.lock();
             let is_idle = self.in_flight.is_empty();
-            if queue.sealed.is_empty() && (is_idle || queue.is_closed) {
+            let has_open = queue.open.count() > 0;
+            let is_due = queue.is_closed || is_idle && queue.is_flushing();
+            if queue.sealed.is_empty()
+                && has_open
+                && (is_due || is_idle && self.linger.has_ended(cx))
+            {
                 queue.seal(0);
             }
             let Some(batch) = queue.sealed.pop_front() else {
                 if is_idle && queue.is_closed {
                     return Poll::Ready(None);
                 }
-                (queue.is_idle, queue.sender) = (is_idle, Some(cx.waker().clone()));
+                (queue.is_idle, queue.sender) = (is_idle && !has_open, Some(cx.waker().clone()));
                 break;
             };
             drop(queue);
@@ -142,6 +155,7 @@ impl Sender {
     }
 
     fn submit(&mut self, batch: Sealed) {
+        self.linger.timer = None;
         self.progress = self.progress.saturating_add(batch.count);
         let append = LogAction::Append { batch: batch.bytes.clone(), last: None };
         let fingerprint = (batch.fingerprint.clone())
@@ -206,6 +220,14 @@ impl Sender {
             batch.outcome.set(Err(error.clone()));
         }
         self.channel.room.notify_waiters();
+    }
+}
+
+impl Linger {
+    /// Starts the wait unless it is running, and returns whether it has ended.
+    fn has_ended(&mut self, cx: &mut Context<'_>) -> bool {
+        let start = || Box::pin(sleep(self.duration));
+        self.duration.is_zero() || self.timer.get_or_insert_with(start).as_mut().poll(cx).is_ready()
     }
 }
 

@@ -43,8 +43,10 @@ pub(crate) struct Queue {
     latest: Option<Arc<Outcome>>,
     /// The sender's waker, unless the sender has been woken since it last looked at the queue.
     pub(crate) sender: Option<Waker>,
-    /// Whether nothing is in flight, so that the sender waits for any message.
+    /// Whether nothing is in flight or open, so that the sender waits for any message.
     pub(crate) is_idle: bool,
+    /// The outcome for which a flush waits, if its batch could not be sealed.
+    flushed: Option<Arc<Outcome>>,
     pub(crate) is_closed: bool,
     pub(crate) failure: Option<Error>,
     /// The number of messages that have failed.
@@ -80,8 +82,8 @@ impl Channel {
             if queue.sealed.len() < SEALED_MAX {
                 queue.seal(0);
             }
-            let is_open = queue.open.count() > 0;
-            let outcome = if is_open { Some(&queue.open_outcome) } else { queue.latest.as_ref() };
+            queue.flushed = (queue.open.count() > 0).then(|| Arc::clone(&queue.open_outcome));
+            let outcome = queue.flushed.as_ref().or(queue.latest.as_ref());
             let latest = outcome.map(|outcome| Receipt::new(outcome, 0));
             wake_sender(queue);
             latest
@@ -118,6 +120,11 @@ impl Queue {
         self.latest.is_some() || self.open.count() > 0
     }
 
+    /// Returns whether a flush waits for the open batch.
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.flushed.is_some()
+    }
+
     /// Seals the open batch if it has a message, and opens one with memory for `capacity` bytes.
     pub(crate) fn seal(&mut self, capacity: usize) {
         let count = self.open.count();
@@ -128,7 +135,7 @@ impl Queue {
             let fingerprint = self.checksum.map(|checksum| Fingerprint { checksum, source });
             let bytes = batch.finish().expect("the batch has a message");
             let outcome = mem::take(&mut self.open_outcome);
-            self.latest = Some(Arc::clone(&outcome));
+            (self.latest, self.flushed) = (Some(Arc::clone(&outcome)), None);
             self.sealed.push_back(Sealed { bytes, count, fingerprint, outcome });
         }
     }

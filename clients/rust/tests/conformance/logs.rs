@@ -173,7 +173,7 @@ fn producer_options(request: &Value) -> ProducerOptions {
     if let Some(timeout) = seconds(&request["timeout"]) {
         options = options.timeout(timeout);
     }
-    options
+    options.linger(seconds(&request["linger"]).unwrap_or_default())
 }
 
 fn key_operations(request: &Value) -> Vec<Operation> {
