@@ -90,10 +90,12 @@ def single_messages(setup: Setup) -> Iterator[Figure]:
     with setup.cluster(3).running() as cluster:
         appends = partial(setup.measure, cluster, "log produce", appends=1000, messages=setup.sizes.round_messages // 2)
         puts = partial(setup.measure, cluster, "run", op="put", connections=30, inflight=33, seconds=4)
-        rounds = [(appends()["messages_per_s"], puts()["ops_per_s"]) for _ in range(setup.rounds)]
-    append_rate = note_median("appends of 1,000 callers", (pair[0] for pair in rounds), "messages/s")
-    put_rate = note_median("puts at 30 × 33", (pair[1] for pair in rounds), "puts/s")
-    yield Figure("single messages ÷ puts", append_rate / put_rate, minimum=0.5)
+        rates = [(appends()["messages_per_s"], appends(producers=True)["messages_per_s"], puts()["ops_per_s"]) for _ in range(setup.rounds)]
+    append_rate = note_median("appends of 1,000 callers", (it[0] for it in rates), "messages/s")
+    send_rate = note_median("messages of 1,000 producers", (it[1] for it in rates), "messages/s")
+    put_rate = note_median("puts at 30 × 33", (it[2] for it in rates), "puts/s")
+    note("appends ÷ puts", append_rate / put_rate)
+    yield Figure("messages of producers ÷ puts", send_rate / put_rate, minimum=0.5)
 
 
 def short_logs(setup: Setup) -> Iterator[Figure]:

@@ -51,6 +51,10 @@ pub struct ProduceOptions {
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=100_000))]
     appends: Option<u32>,
 
+    /// With --appends, each caller has its own producer, and waits for each of its messages
+    #[arg(long, requires = "appends")]
+    producers: bool,
+
     /// First set each log's retention to this size in bytes
     #[arg(long, value_name = "B")]
     retain_bytes: Option<u64>,
@@ -102,6 +106,9 @@ async fn produce(options: &ProduceOptions) -> Result<Throughput, Error> {
         });
     }
     let tasks = match options.appends {
+        Some(calls) if options.producers => {
+            (0..calls).map(|it| send_singly(Arc::clone(&run), it)).collect()
+        }
         Some(calls) => (0..calls).map(|_| append_singly(Arc::clone(&run))).collect(),
         None => run.logs.iter().map(|log| send_all(Arc::clone(&run), log.clone())).collect(),
     };
@@ -138,6 +145,24 @@ async fn send_all(run: Arc<Run>, log: Log) -> Result<u64, Error> {
         let _receipt = producer.send(template.message(options.first + sent)).await?;
         sent += 1;
         meter.tick(sent);
+    }
+    producer.close().await?;
+    Ok(sent)
+}
+
+/// Sends one message at a time through the producer with this number, and returns the number of
+/// messages.
+async fn send_singly(run: Arc<Run>, number: u32) -> Result<u64, Error> {
+    let Run { options, logs, meter, taken, .. } = &*run;
+    let mut template = Template::new(options.common.message_bytes);
+    let producer = logs[number as usize % logs.len()].producer(ProducerOptions::new()).await?;
+    let mut sent = 0;
+    while let index = taken.fetch_add(1, Ordering::Relaxed)
+        && index < options.messages * u64::from(options.logs)
+    {
+        producer.send(template.message(options.first + index)).await?.await?;
+        sent += 1;
+        meter.tick(index + 1);
     }
     producer.close().await?;
     Ok(sent)
