@@ -306,3 +306,68 @@ fn exceeded_quota_names_the_stored_lines_and_permits_trim_and_delete() {
     assert_eq!(read(&node, "l"), "");
     log(&node, "delete l").expect(0, &[]);
 }
+
+#[test]
+fn read_stops_before_a_position_or_a_time_and_a_consumer_resumes_there() {
+    let (node, positions) = node_with_a_log();
+    assert_eq!(read(&node, &format!("l --before {}", positions[0])), "");
+    assert_eq!(read(&node, &format!("l --as c --before {}", positions[2])), "a b");
+    assert_eq!(read(&node, "l --as c"), "c d");
+    let last_ms = || {
+        let messages = log(&node, "read l -o json").json_lines();
+        messages.last().unwrap()["time_ms"].as_i64().unwrap()
+    };
+    let earlier_ms = last_ms();
+    while last_ms() == earlier_ms {
+        log(&node, "append l late").expect(0, &[]);
+    }
+    let until = jiff::Timestamp::from_millisecond(last_ms()).unwrap();
+    let count = log(&node, "read l").text().lines().count();
+    assert_eq!(read(&node, &format!("l --until {until}")).split(' ').count(), count - 1);
+    log(&node, "read l --follow --before 9").expect(2, &["--before", "--follow"]);
+}
+
+#[test]
+fn json_copies_any_bytes_and_resumes() {
+    let node = Node::start();
+    let values: [&[u8]; 6] =
+        [b"", b"a\r\n\"\\", b"\xff\0", "\u{feff}größe\u{9b}".as_bytes(), b"x\r", &[1; 900_000]];
+    for value in values {
+        run_with_input(&mut node.client(&words("log append a")), value).expect(0, &[]);
+    }
+    let lines = log(&node, "read a -o json").expect(0, &[]).text().to_owned();
+    let start: String = lines.split_inclusive('\n').take(3).collect();
+    for (input, count) in [(&start, 3), (&lines, 3), (&lines, 0)] {
+        assert_eq!(positions(append_lines(&node, "b --from-json --as copier", input)).len(), count);
+    }
+    let copied = log(&node, "read b -o json").json_lines();
+    let bytes_of = |it: &Value| match it["value"].as_str() {
+        Some(text) => text.as_bytes().to_vec(),
+        None => {
+            data_encoding::HEXLOWER.decode(it["value_hex"].as_str().unwrap().as_bytes()).unwrap()
+        }
+    };
+    assert!(copied.iter().map(bytes_of).eq(values), "the copy differs");
+}
+
+#[test]
+fn malformed_json_names_its_line_and_keeps_the_earlier_ones() {
+    let node = Node::start();
+    for (line, problem) in [
+        ("", "not a JSON object"),
+        ("[\"a\", null]", "not a JSON object"),
+        ("{\"value\": 7}", "expected a string"),
+        ("{\"value_hex\": \"f\"}", "not hexadecimal"),
+        ("{\"value\": \"a\", \"value_hex\": \"61\"}", "either `value` or `value_hex`"),
+    ] {
+        append_lines(&node, "l --from-json --linger 1h", &format!("{{\"value\":\"a\"}}\n{line}\n"))
+            .expect(1, &["line 2 is not a message", problem, "line 1 is stored"]);
+    }
+    assert_eq!(read(&node, "l"), "a a a a a");
+}
+
+#[test]
+fn end_of_the_input_ends_the_linger_time() {
+    let node = Node::start();
+    assert_eq!(positions(append_lines(&node, "l --linger 1h", "a\nb\n")).len(), 2);
+}

@@ -184,6 +184,11 @@ pub fn json_text(value: &Value) -> String {
     if !text.contains(char::is_control) || Escaping::for_stdout() == Escaping::Pipe {
         return text;
     }
+    escape_json_for_terminal(&text)
+}
+
+/// Escapes the control characters that remain in serialized JSON.
+pub(crate) fn escape_json_for_terminal(text: &str) -> String {
     let escape = |letter: char| {
         if letter.is_control() { format!("\\u{:04x}", u32::from(letter)) } else { letter.into() }
     };

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::io::Write;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::{AppendOptions, Producer, ProducerOptions, Receipt, Resumption};
@@ -14,9 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::follow::{self, FollowArgs};
+use super::json;
 use super::producing::{LineArgs, failure_of, message_of};
 use super::target::{LogArgs, find_producer, name_arg};
-use crate::connect::{block_on, position_arg};
+use crate::connect::{block_on, duration_arg, position_arg};
 use crate::lines::{self, Limit, Line, Lines};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, notice};
@@ -62,7 +64,8 @@ Examples:
   holdfast log append reports < report.json                     read the message from stdin
   holdfast log append orders --lines --as import < orders.txt   resume an interrupted import
   holdfast log append app --follow app.log --as web-1           ship a file across its rotations
-  holdfast log append account-1 closed --after 17               fail unless 17 is the last position";
+  holdfast log append account-1 closed --after 17               fail unless 17 is the last position
+  holdfast log read a -o json | holdfast log append b --lines --from-json   copy any bytes";
 
 /// Append messages, and print their positions
 #[derive(Debug, clap::Args)]
@@ -80,6 +83,13 @@ pub(super) struct Args {
     /// The input is complete, so store its last line even if that has no ending
     #[arg(long, requires = "lines")]
     complete: bool,
+    /// Each line is an object with `value` or `value_hex`, as `log read -o json` prints it
+    #[arg(long, requires = "lines", conflicts_with_all = ["oversized", "follow"])]
+    from_json: bool,
+    /// Wait this long for further lines before sending a batch [default: no wait]
+    #[arg(long, value_name = "TIME", value_parser = duration_arg)]
+    #[arg(requires = "lines", conflicts_with = "follow")]
+    linger: Option<Duration>,
     #[command(flatten)]
     line: LineArgs,
     /// Append only if this is the log's last position; 0 requires that it never had a message
@@ -128,7 +138,8 @@ async fn append_value(args: &Args, value: Bytes) -> Result<u64, Failure> {
 }
 
 async fn open_producer(args: &Args) -> Result<Producer, Failure> {
-    let mut options = ProducerOptions::new().timeout(args.target.connect.timeout_max());
+    let options = ProducerOptions::new().timeout(args.target.connect.timeout_max());
+    let mut options = options.linger(args.linger.unwrap_or_default());
     let log = args.target.log()?;
     if let Some(name) = &args.producer {
         // The check precedes the open, which would fence a running `--follow`.
@@ -156,9 +167,13 @@ async fn append_lines(args: &Args) -> Result<Exit, Failure> {
         producer = open_producer(args) => producer,
     };
     let producer = producer.map_err(unsent)?;
+    let mut limit = args.line.limit(&producer);
+    if args.from_json {
+        limit = Limit { bytes_max: json::line_bytes_max(limit.bytes_max), hint: None, ..limit };
+    }
     let stream = LineStream {
         args,
-        limit: args.line.limit(&producer),
+        limit,
         producer,
         printer: Printer::stdout(),
         is_resumed: Cell::new(false),
@@ -218,7 +233,8 @@ impl LineStream<'_> {
             confirmed = &mut confirm => return confirmed,
             sent = self.send(sender) => (sent, false),
         };
-        // Wait for the lines in flight, so that none stays in doubt.
+        // Wait for the lines in flight, so that none stays in doubt. The flush ends a linger time.
+        let confirm = async { tokio::join!(self.producer.flush(), confirm).1 };
         tokio::select! {
             signal = signals.next() => Err(lines::interrupted(signal)),
             confirmed = confirm => confirmed.and(sent),
@@ -244,7 +260,7 @@ impl LineStream<'_> {
             {
                 number += 1;
                 if let Some(message) = message_of(line, self.limit, None::<fn() -> String>) {
-                    resumption.skip(&message);
+                    resumption.skip(&self.decode(message, number)?);
                 }
             }
             if let Some(resumption) = resumption.take_if(|it| is_end || it.is_complete()) {
@@ -307,7 +323,16 @@ impl LineStream<'_> {
                 "run the command again when the line is complete, or pass --complete if it is",
             ));
         }
-        Ok(message_of(line, self.limit, Some(|| format!("line {number}"))))
+        let message = message_of(line, self.limit, Some(|| format!("line {number}")));
+        message.map(|message| self.decode(message, number)).transpose()
+    }
+
+    fn decode(&self, line: Bytes, number: u64) -> Result<Bytes, Failure> {
+        if !self.args.from_json {
+            return Ok(line);
+        }
+        json::parse(&line)
+            .map_err(|why| Failure::failed(format!("line {number} is not a message: {why}")))
     }
 
     /// Prints the position of each line once it is stored. A closed stdout does not stop the

@@ -4,16 +4,16 @@ use std::io::Write;
 
 use client::{Consumer, Error, LogReader, Message};
 use protocol::{ErrorCode, LogStart};
-use serde_json::Map;
 use support::clock::Clock;
-use support::json::insert_bytes;
 
+use super::json;
 use super::target::{LogArgs, has_consumer, name_arg, start_arg};
+use crate::connect::position_arg;
 use crate::date::parse_time;
 use crate::delivery::{self, DeliveryArgs, Page, Source};
 use crate::events::wait_if_unavailable;
 use crate::outcome::{Exit, Failure};
-use crate::output::{Escaping, Format, json_text, notice};
+use crate::output::{Escaping, Format, notice};
 
 /// The limits of one page of output.
 const PAGE_MESSAGES_MAX: usize = 10_000;
@@ -38,7 +38,7 @@ const AFTER_HELP: &str = "\
 Examples:
   holdfast log read orders                          print all retained messages
   holdfast log read orders --from end --follow      print only new messages
-  holdfast log read orders --since '15m ago' -o json
+  holdfast log read orders --since '1h ago' --until '15m ago' -o json
   holdfast log read orders --as billing --limit 10  take the consumer's next ten messages
   holdfast log read jobs --as worker -f -- ./work   run a command for each message";
 
@@ -55,6 +55,12 @@ pub(super) struct Args {
     /// position
     #[arg(long, value_name = "TIME", value_parser = time_arg, conflicts_with = "from")]
     since: Option<u64>,
+    /// Stop before this position
+    #[arg(long, value_name = "POSITION", value_parser = position_arg, conflicts_with = "follow")]
+    before: Option<u64>,
+    /// Stop before the first message that was stored at this time or later
+    #[arg(long, value_name = "TIME", value_parser = time_arg, conflicts_with = "follow")]
+    until: Option<u64>,
     /// Wait for new messages
     #[arg(short, long)]
     follow: bool,
@@ -98,7 +104,9 @@ impl Reading<'_> {
         let log = args.target.log()?;
         let status = log.status().await?;
         let last = match &status {
-            Some(status) if !args.follow => status.last,
+            Some(status) if !args.follow => {
+                args.before.map_or(status.last, |it| status.last.min(it.saturating_sub(1)))
+            }
             None if !args.follow => return Err(args.target.not_found()),
             Some(_) => u64::MAX,
             None => {
@@ -162,9 +170,10 @@ impl Source for Reading<'_> {
         let messages = self.next_messages().await?;
         let after =
             |count: usize| messages.get(count).map_or(self.reader.position(), |it| it.position);
-        let count = messages.partition_point(|it| it.position <= self.last);
-        let is_last =
-            !self.args.follow && messages.last().is_none_or(|it| it.position >= self.last);
+        let is_early = |it: &Message| self.args.until.is_none_or(|until| it.time_ms < until);
+        let count = messages.partition_point(|it| it.position <= self.last && is_early(it));
+        let is_last = !self.args.follow
+            && messages.last().is_none_or(|it| it.position >= self.last || !is_early(it));
         let mut page = Page::new(after(count), is_last);
         let (format, escaping) = (self.args.target.output.format, self.args.delivery.escaping());
         for (index, message) in messages[..count].iter().enumerate() {
@@ -246,13 +255,7 @@ fn render(text: &mut Vec<u8>, message: &Message, format: Format, escaping: Escap
             write!(text, "{}\t", message.position).expect("writing to memory succeeds");
             text.extend_from_slice(&escaping.field(&message.value));
         }
-        Format::Json => {
-            let mut fields = Map::new();
-            fields.insert("position".to_owned(), message.position.into());
-            fields.insert("time_ms".to_owned(), message.time_ms.into());
-            insert_bytes(&mut fields, "value", &message.value);
-            text.extend_from_slice(json_text(&fields.into()).as_bytes());
-        }
+        Format::Json => json::write(text, message, escaping),
     }
 }
 
