@@ -75,7 +75,7 @@ class Items[T](ItemsHandle[T]):
 
     def __next__(self) -> T:
         has_more = True
-        while not (taken := self._runner.call(self._state.pop)):
+        while not (taken := self._runner.call_quickly(self._state.pop)):
             if not has_more:
                 raise StopIteration
             has_more = self._runner.run(self._state.fetch())

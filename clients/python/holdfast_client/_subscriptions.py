@@ -7,7 +7,7 @@ threads. The queue needs no lock, because each side writes only its own byte cou
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from ._frames import Body, encode_body
@@ -26,10 +26,15 @@ Action = Callable[[ConnectionState, float], object]
 """An operation on a connection, such as opening a watch stream. It is called with the protocol state and the current time."""
 
 
-def size_of(event: Event) -> int:
-    """The approximate memory that an event takes, in bytes."""
-    values = (len(event.item.value) if event.item else 0) + (len(event.previous.value) if event.previous else 0)
-    return EVENT_OVERHEAD_BYTES + len(event.key) + values
+def sizes_of(events: Sequence[Event]) -> list[int]:
+    """The approximate memory that each event takes, in bytes."""
+    return [
+        EVENT_OVERHEAD_BYTES
+        + len(event.key)
+        + (len(item.value) if (item := event.item) else 0)
+        + (len(previous.value) if (previous := event.previous) else 0)
+        for event in events
+    ]
 
 
 class ProgressReply(NamedTuple):
@@ -46,9 +51,11 @@ class Subscription:
         self.address = address
         self.arrived = Signal()
         """Wakes the watcher's background receiver when a reply arrives."""
+        self.taken_sizes: Sequence[int] = ()
+        """The size of each event in the reply that `take` returned last, so that the watcher need not compute them again."""
         self._schedule = schedule
-        self._replies: deque[tuple[Any, int]] = deque()
-        """Each reply with the size of its events in bytes."""
+        self._replies: deque[tuple[Any, Sequence[int]]] = deque()
+        """Each reply with the size of each of its events in bytes."""
         self._received_bytes = 0
         self._taken_bytes = 0
         self._stream_id = 0
@@ -63,8 +70,8 @@ class Subscription:
         """Removes and returns the watch stream's next reply, or returns `None` if there is none."""
         if self.peek() is None:
             return None
-        reply, size = self._replies.popleft()
-        self._taken_bytes += size
+        reply, self.taken_sizes = self._replies.popleft()
+        self._taken_bytes += sum(self.taken_sizes)
         return reply
 
     def wait(self, until: float, cancel: Signal | None) -> Wait:
@@ -92,7 +99,7 @@ class Subscription:
         self._stream_id = state.submit(request, now, receive)
 
     def _append(self, reply: Any) -> None:
-        size = sum(map(size_of, reply.events)) if isinstance(reply, Events) else 0
-        self._received_bytes += size
-        self._replies.append((reply, size))
+        sizes = sizes_of(reply.events) if isinstance(reply, Events) else ()
+        self._received_bytes += sum(sizes)
+        self._replies.append((reply, sizes))
         self.arrived.notify()

@@ -6,15 +6,17 @@ open on the node and no progress report is lost. After a reconnect, the task ope
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 
 from . import _messages as messages
 from ._calls import RangeStream, Stream
 from ._core import Core
+from ._layouts import new_record
 from ._messages import Certainty, Error, Events
 from ._process import current_process
 from ._steps import Flow, Signal, Wait
-from ._subscriptions import BUFFER_BYTES_MAX, ProgressReply, Subscription, size_of
+from ._subscriptions import BUFFER_BYTES_MAX, ProgressReply, Subscription, sizes_of
 from ._traffic import Lane
 from ._types import EVERYTHING, ChangePosition, Consistency, Event, Order
 from .errors import Code, Compacted, HoldfastError
@@ -57,8 +59,9 @@ class WatchStream(Stream[Event]):
         """The position before the first event in `ready`."""
         self._keys: RangeStream | None = None
         """The range read of the existing keys, which `Client.mirror` delivers before any change. `None` if no such read is pending."""
-        self._ready_bytes = 0
-        """The approximate size of the events in `ready`."""
+        self._sizes: deque[int] = deque()
+        """The size of each event in `ready`, preceded by those of consumed events. Delivery is faster if it leaves them here."""
+        self._sizes_sum = 0
         self._progress_target: int | None = None
         """A revision that `request_progress` has reported but the watch has not reached yet. `next` catches up to it without waiting."""
         self._receiver: Receiver | None = None
@@ -93,7 +96,6 @@ class WatchStream(Stream[Event]):
         if not self.ready:
             self._check_progress_target()
             return []
-        self._ready_bytes -= size_of(self.ready[0])
         return [self.ready.popleft()]
 
     def fetch(self) -> Flow[bool]:
@@ -145,7 +147,15 @@ class WatchStream(Stream[Event]):
             raise HoldfastError("the watcher is closed", Code.SHUTTING_DOWN)
 
     def _is_full(self) -> bool:
-        return bool(self.ready) and self._ready_bytes >= BUFFER_BYTES_MAX
+        self._drop_consumed_sizes()
+        return self._sizes_sum >= BUFFER_BYTES_MAX
+
+    def _drop_consumed_sizes(self) -> None:
+        if not self.ready:
+            self._sizes.clear()
+            self._sizes_sum = 0
+        for _ in range(len(self._sizes) - len(self.ready)):
+            self._sizes_sum -= self._sizes.popleft()
 
     def _has_received(self, revision: int) -> bool:
         return self._watch.after is not None and self._watch.after.revision >= revision
@@ -264,7 +274,7 @@ class WatchStream(Stream[Event]):
                 subscription.request_progress()
             reply = subscription.take()
             if isinstance(reply, Events):
-                if not self._apply(reply, after):
+                if not self._apply(reply, after, subscription.taken_sizes):
                     break
                 after, frames, until = reply.upto, frames + 1, core.until(self._timeout) + STREAM_SILENCE_SECONDS
             elif isinstance(reply, ProgressReply) and progress:
@@ -317,8 +327,11 @@ class WatchStream(Stream[Event]):
                 if self._watch.after == after:
                     raise
 
-    def _apply(self, reply: Events, after: ChangePosition | None) -> bool:
-        """Buffers a reply's events and advances the watch. `after` is the request's position. Returns `False` if a retry is needed."""
+    def _apply(self, reply: Events, after: ChangePosition | None, sizes: Sequence[int] = ()) -> bool:
+        """Buffers a reply's events and advances the watch. `after` is the request's position. Returns `False` if a retry is needed.
+
+        `sizes` are those of the reply's events, if the caller has them.
+        """
         position, events = self._watch.after, reply.events
         if position is not None and position != after:
             # A concurrent request has advanced the watch's position, so some or all of this reply's events are duplicates.
@@ -328,17 +341,20 @@ class WatchStream(Stream[Event]):
                 # The position is inside a revision, and its count includes changes to unwatched keys. The duplicate events cannot
                 # be identified, so the caller must request them again.
                 return False
-            events = [event for event in events if event.revision > position.revision]
+            events, sizes = [event for event in events if event.revision > position.revision], ()
         upto = reply.upto if position is None else max(position, reply.upto)
         if not self.ready:
             self._before = position
-        self._enqueue(events)
+        self._enqueue(events, sizes)
         self._watch, self.revision = self._watch._replace(after=upto), upto.revision
         self._changed.notify()
         return True
 
-    def _enqueue(self, events: Sequence[Event]) -> None:
-        self._ready_bytes = (self._ready_bytes if self.ready else 0) + sum(map(size_of, events))
+    def _enqueue(self, events: Sequence[Event], sizes: Sequence[int] = ()) -> None:
+        self._drop_consumed_sizes()
+        sizes = sizes or sizes_of(events)
+        self._sizes.extend(sizes)
+        self._sizes_sum += sum(sizes)
         self.ready.extend(events)
 
     def _read_keys(self, keys: RangeStream) -> Flow[bool]:
@@ -346,7 +362,7 @@ class WatchStream(Stream[Event]):
         yield from keys.fetch()
         if self._keys is not keys:
             return False
-        self._enqueue([Event(item.mod_revision, 0, "", key, item, None) for key, item in keys.ready])
+        self._enqueue([new_record(Event, (item.mod_revision, 0, "", key, item, None)) for key, item in keys.ready])
         keys.ready.clear()
         self.revision = keys.revision
         if not keys.more:
