@@ -223,6 +223,7 @@ class Stream[T]:
 
     def __init__(self, core: Core, timeout: float | None) -> None:
         self.ready: deque[T] = deque()
+        """The fetched items. An iterating thread removes the first one without the client's mutex, so the deque can shrink at any time."""
         self.revision = 0
         """The revision being read; 0 before the first page if the caller specified none."""
         self._core = core
@@ -231,7 +232,10 @@ class Stream[T]:
 
     def pop(self) -> list[T]:
         """Removes the next fetched item and returns it in a one-element list. Returns an empty list if no item is ready."""
-        return [self.ready.popleft()] if self.ready else []
+        try:
+            return [self.ready.popleft()]
+        except IndexError:
+            return []
 
     def fetch(self) -> Flow[bool]:
         """Fetches the next page into `ready`. Returns `False` if there are no more items.

@@ -74,8 +74,12 @@ class Items[T](ItemsHandle[T]):
         return self
 
     def __next__(self) -> T:
-        has_more = True
-        while not (taken := self._runner.call_quickly(self._state.pop)):
+        # A buffered item needs neither the mutex nor the check for a fork, which together cost as much as decoding the item.
+        try:
+            return self._state.ready.popleft()
+        except IndexError:
+            has_more = True
+        while not (taken := self._runner.call(self._state.pop)):
             if not has_more:
                 raise StopIteration
             has_more = self._runner.run(self._state.fetch())

@@ -94,23 +94,6 @@ class Runner(BaseRunner):
             self._repair_mutex(is_nested)
             raise
 
-    def call_quickly[T](self, function: Callable[[], T]) -> T:
-        """Like `call`, for a function that only takes buffered data. It saves the check for a fork, which is a system call.
-
-        A forked child may inherit a locked mutex, so this method leaves all waiting to `call`.
-        """
-        mutex = self._mutex
-        if not mutex._is_owned():
-            try:
-                if mutex.acquire(False):
-                    result = function()
-                    mutex.release()
-                    return result
-            except BaseException:
-                self._repair_mutex(is_nested=False)
-                raise
-        return self.call(function)
-
     def call_soon(self, function: Callable[[], object]) -> None:
         """Runs `function` under the client's mutex in a new thread. Finalizers need this, because they can interrupt the client's code."""
         with suppress(RuntimeError):  # The interpreter is shutting down.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 
 from . import _messages as messages
 from ._calls import RangeStream, Stream
@@ -86,17 +87,18 @@ class WatchStream(Stream[Event]):
 
     def upto(self) -> ChangePosition | None:
         """The position up to which all events were consumed. `None` while `Client.mirror` is still delivering the existing keys."""
-        if not self.ready or self._before is None:
-            return None if self.ready or self._keys else self._watch.after
+        try:
+            unread = self.ready[0]
+        except IndexError:
+            return None if self._keys else self._watch.after
         # Report the position before the first unread revision. If that revision was partly consumed, a resumed watch repeats some
         # events but skips none.
-        return max(self._before, ChangePosition(self.ready[0].revision - 1))
+        return None if self._before is None else max(self._before, ChangePosition(unread.revision - 1))
 
     def pop(self) -> list[Event]:
-        if not self.ready:
+        if not (taken := super().pop()):
             self._check_progress_target()
-            return []
-        return [self.ready.popleft()]
+        return taken
 
     def fetch(self) -> Flow[bool]:
         if self._keys and not self._closed.was_notified:
@@ -112,17 +114,22 @@ class WatchStream(Stream[Event]):
         if the watch reaches the revision from `request_progress` without further events.
         """
         until = float("inf") if wait is None else self._core.now + wait
-        while self._keys and not self.ready and not self._closed.was_notified:
-            if (yield from self._read_keys(self._keys)):
+        while True:
+            while self._keys and not self.ready and not self._closed.was_notified:
+                if (yield from self._read_keys(self._keys)):
+                    return self._take_all()
+            if self._progress_target is not None and not self.ready and not self._keys:
+                yield from self._catch_up(self._progress_target, self._core.until(self._timeout))
+                self._check_open()
                 return self._take_all()
-        if self._progress_target is not None and not self.ready:
-            yield from self._catch_up(self._progress_target, self._core.until(self._timeout))
-        else:
-            yield from self._wait(until)
-            if not self.ready and not self._closed.was_notified:
-                yield from self._refresh()
-        self._check_open()
-        return self._take_all()
+            if not self._keys:
+                yield from self._wait(until)
+                if not self.ready and not self._closed.was_notified:
+                    yield from self._refresh()
+            self._check_open()
+            # Before the deadline, the batch is empty only if an iterating thread has taken its events.
+            if (events := self._take_all()) or self._core.now >= until:
+                return events
 
     def request_progress(self, timeout: float | None) -> Flow[int]:
         """Returns the cluster's current revision (linearizable). Also fetches the events up to that revision, if the buffer has room."""
@@ -166,8 +173,10 @@ class WatchStream(Stream[Event]):
 
     def _take_all(self) -> list[Event]:
         self._check_progress_target()
-        events = list(self.ready)
-        self.ready.clear()
+        # Copying and then clearing the deque would repeat an event that an iterating thread takes in between.
+        events: list[Event] = []
+        with suppress(IndexError):
+            events.extend(iter(self.ready.popleft, None))
         return events
 
     def _running(self) -> Receiver | None:

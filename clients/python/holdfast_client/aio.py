@@ -100,6 +100,8 @@ class Items[T](ItemsHandle[T]):
         return self
 
     async def __anext__(self) -> T:
+        if ready := self._state.ready:
+            return ready.popleft()
         has_more = True
         while not (taken := self._state.pop()):
             if not has_more:
