@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::support::http::{get, get_console, read_to_end, send};
 use crate::support::{Certificates, Node, PASSWORD, holdfast, layout, run, run_with_input};
 
+mod console_logs;
 mod foreign_data;
 mod log_metrics;
 mod monitors;
@@ -162,6 +163,12 @@ fn console_enforces_permissions() {
         ("key?key=app/a", 401, 200),
         ("keys", 401, 403),
         ("key?key=other", 401, 403),
+        ("logs?prefix=app/", 401, 200),
+        ("log?name=app/a", 401, 200),
+        ("message?log=app/a&position=1", 401, 200),
+        ("logs", 401, 403),
+        ("log?name=other", 401, 403),
+        ("message?log=other&position=1", 401, 403),
         ("locks", 401, 403),
         ("sessions", 401, 403),
         ("leases", 401, 403),
@@ -171,6 +178,36 @@ fn console_enforces_permissions() {
         assert_eq!(seen, [anonymous, user, 200], "{path}");
     }
     assert_eq!(status("keys", "root:x"), 401);
+}
+
+/// Regression test: the console named no user, and the browser's prompt hid why a login had failed.
+#[test]
+fn console_names_its_user_and_asks_only_other_clients_for_basic_authentication() {
+    let (node, admin, _) = start_with_http();
+    let user = |login: &str| get_console(&admin, "user", login);
+    assert_eq!(user("").1["requires_login"], false);
+    node.add_root();
+    assert_eq!(user(""), (200, json!({ "user": null, "method": null, "requires_login": true })));
+    let root = json!({ "user": "root", "method": "password", "requires_login": true });
+    assert_eq!(user(&format!("root:{PASSWORD}")), (200, root));
+    assert_eq!(user("root:x"), (401, json!({ "error": "wrong user or password" })));
+    for (header, scheme) in [("", "Basic"), ("X-Requested-With: console\r\n", "Bearer")] {
+        let request = format!("GET /console/keys HTTP/1.0\r\n{header}\r\n");
+        let response = read_to_end(send(&admin, &request));
+        assert!(response.contains(&format!("www-authenticate: {scheme} ")), "{response}");
+    }
+}
+
+/// Regression test: the console cut a value at 64 KiB, with no way to the rest.
+#[test]
+fn console_serves_a_long_value_in_parts() {
+    let (node, admin, _) = start_with_http();
+    node.put("long", &format!("{}tail", "v".repeat(64 << 10)));
+    let (_, first) = get_console(&admin, "key?key=long", "");
+    assert_eq!((&first["value_bytes"], &first["is_whole"]), (&json!(65_540), &json!(false)));
+    let (_, rest) = get_console(&admin, "key?key=long&offset=65536", "");
+    assert_eq!((&rest["value"], &rest["offset"]), (&json!("tail"), &json!(65_536)));
+    assert_eq!(get_console(&admin, "key?key=long&offset=-1", "").0, 400);
 }
 
 #[test]

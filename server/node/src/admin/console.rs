@@ -1,11 +1,12 @@
 //! The web console: its static files, and the JSON endpoints that its script calls.
 //!
-//! Keys and locks are subject to the permissions of the user, who authenticates with a client
-//! certificate or an `Authorization` header. Sessions, leases, watches, clients and quotas require an
-//! administrator, and znodes the `backup` permission. All reads are local and may be stale, so that
-//! an operator can also inspect a partitioned node.
+//! Keys, logs and locks are subject to the permissions of the user, who authenticates with a client
+//! certificate or an `Authorization` header. Sessions, leases, watches, clients and quotas require
+//! an administrator, and znodes the `backup` permission. All reads except those of logs are local
+//! and may be stale, so that an operator can also inspect a partitioned node.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use protocol::{
     Scan,
 };
 use serde_json::{Map, Value, json};
-use service::{Api, ClientCertificate, Credentials, Handle, Source};
+use service::{Api, ClientCertificate, Credentials, Handle, Service, Source};
 use support::http_connections::CONNECTIONS_MAX;
 use support::json::{Values, client_json, insert_bytes, item_json, lock_json, quota_json};
 use tls::Stream;
@@ -23,22 +24,19 @@ use tls::Stream;
 use super::Admin;
 use super::page::Page;
 
+mod files;
+mod logs;
 mod parameters;
+mod value;
 mod znodes;
 
 use parameters::Parameters;
-
-const PAGE: &str = include_str!("console/index.html");
-const STYLE: &str = include_str!("console/style.css");
-const SCRIPT: &str = include_str!("console/script.js");
 
 /// Maximum number of requests that wait for authentication. Each holds a connection, possibly for
 /// seconds, and health probes need the remaining connections.
 pub(super) const LOGINS_MAX: usize = CONNECTIONS_MAX / 2;
 /// Maximum number of rows in one response.
 const ROWS_MAX: usize = 100;
-/// The console truncates values to this size.
-const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The credentials of one HTTP request, and how its client is connected to the node. It has no
 /// `Debug` implementation, so that a password or token cannot reach a log.
@@ -78,6 +76,15 @@ impl Transport {
 }
 
 impl HttpClient {
+    fn credentials(&self) -> Result<Credentials, Error> {
+        Ok(Credentials {
+            login: self.login()?,
+            certificate: self.certificate.clone(),
+            is_tls: self.transport == Transport::Tls,
+            source: Source { api: Api::Admin, address: self.address },
+        })
+    }
+
     /// Parses the `Authorization` header, if there is one.
     fn login(&self) -> Result<Option<Login>, Error> {
         let Some(credentials) = &self.authorization else { return Ok(None) };
@@ -100,17 +107,6 @@ impl HttpClient {
     }
 }
 
-/// The static file at `path`, if there is one.
-fn file(path: &str) -> Option<Page> {
-    let (content_type, text) = match path {
-        "/" => ("text/html; charset=utf-8", PAGE),
-        "/console.css" => ("text/css; charset=utf-8", STYLE),
-        "/console.js" => ("text/javascript; charset=utf-8", SCRIPT),
-        _ => return None,
-    };
-    Some(Page::new(StatusCode::OK, content_type, text.to_owned()))
-}
-
 impl Admin {
     /// Serves a route of the web console. Returns `None` if `path` is not a console route.
     pub(super) async fn console(
@@ -119,8 +115,8 @@ impl Admin {
         query: &str,
         http_client: &HttpClient,
     ) -> Option<Page> {
-        let Some(what) = path.strip_prefix("/console/") else { return file(path) };
-        match what {
+        let Some(what) = path.strip_prefix("/console/") else { return files::page(path) };
+        let result = match what {
             // The `history` (recent request rates and latencies) and `members` pages expose no
             // stored data, so they need no login, like `/metrics`.
             "history" => {
@@ -128,13 +124,62 @@ impl Admin {
                 return Some(Page::json(StatusCode::OK, &history));
             }
             "members" => return Some(self.members().await),
-            "clients" | "keys" | "key" | "leases" | "locks" | "quotas" | "sessions" | "watches"
-            | "znodes" => {}
+            "user" => self.user(http_client).await,
+            "clients" | "keys" | "key" | "leases" | "locks" | "logs" | "log" | "message"
+            | "quotas" | "sessions" | "watches" | "znodes" => {
+                self.look_up(what, &Parameters::parse(query), http_client).await
+            }
             _ => return None,
-        }
-        Some(match self.look_up(what, &Parameters::parse(query), http_client).await {
+        };
+        Some(match result {
             Ok(value) => Page::json(StatusCode::OK, &value),
             Err(error) => Page::json(status_of(error.code), &json!({ "error": error.message })),
+        })
+    }
+
+    /// Names the client's user, and how that user has logged in.
+    async fn user(&self, http_client: &HttpClient) -> Result<Value, Error> {
+        let (service, credentials) = (self.console_service()?, http_client.credentials()?);
+        let requires_login = credentials.is_tls || service.requires_login();
+        let method = match credentials.login {
+            Some(Login::Token(_)) => "token",
+            Some(_) => "password",
+            None if credentials.is_tls => "certificate",
+            None if requires_login && http_client.transport == Transport::Open => {
+                return Err(plaintext_login_error());
+            }
+            // Every open console polls this page, which must not fill the audit log with refusals.
+            None => {
+                return Ok(
+                    json!({ "user": null, "method": null, "requires_login": requires_login }),
+                );
+            }
+        };
+        let caller = self.log_in(http_client, service.authenticate(credentials)).await?;
+        Ok(json!({ "user": caller.name(), "method": method, "requires_login": requires_login }))
+    }
+
+    fn console_service(&self) -> Result<Arc<Service>, Error> {
+        self.phase.read().service().map_err(|why| Error::not_done(ErrorCode::Unavailable, why))
+    }
+
+    /// Runs an authentication, unless [`LOGINS_MAX`] others are waiting.
+    async fn log_in<T>(
+        &self,
+        http_client: &HttpClient,
+        authentication: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let _permit = self.logins.try_acquire().map_err(|_| {
+            let message = format!("{LOGINS_MAX} console logins are already waiting; retry later");
+            Error::not_done(ErrorCode::TooManyRequests, message)
+        })?;
+        authentication.await.map_err(|error| {
+            let needs_login = error.code == ErrorCode::Unauthenticated;
+            if needs_login && http_client.transport == Transport::Open {
+                plaintext_login_error()
+            } else {
+                error
+            }
         })
     }
 
@@ -144,27 +189,10 @@ impl Admin {
         parameters: &Parameters,
         http_client: &HttpClient,
     ) -> Result<Value, Error> {
-        let starting = |why| Error::not_done(ErrorCode::Unavailable, why);
-        let service = self.phase.read().service().map_err(starting)?;
-        let credentials = Credentials {
-            login: http_client.login()?,
-            certificate: http_client.certificate.clone(),
-            is_tls: http_client.transport == Transport::Tls,
-            source: Source { api: Api::Admin, address: http_client.address },
-        };
-        let permit = self.logins.try_acquire().map_err(|_| {
-            let message = format!("{LOGINS_MAX} console logins are already waiting; retry later");
-            Error::not_done(ErrorCode::TooManyRequests, message)
-        })?;
-        let mut handle = service.connect(credentials).await.map_err(|error| {
-            let needs_login = error.code == ErrorCode::Unauthenticated;
-            if needs_login && http_client.transport == Transport::Open {
-                plaintext_login_error()
-            } else {
-                error
-            }
-        })?;
-        drop(permit);
+        let (service, credentials) = (self.console_service()?, http_client.credentials()?);
+        let mut handle = self.log_in(http_client, service.connect(credentials)).await?;
+        let name = |parameter| parameters.bytes(parameter).unwrap_or_default();
+        let offset = parameters.number("offset")?;
         let (prefix, after) = (parameters.bytes("prefix"), parameters.bytes("after"));
         let mut range = KeyRange::prefix(prefix.unwrap_or_default());
         if let Some(after) = &after {
@@ -172,7 +200,13 @@ impl Admin {
         }
         match what {
             "keys" => keys(&mut handle, range).await,
-            "key" => key(&mut handle, parameters.bytes("key").unwrap_or_default()).await,
+            "key" => key(&mut handle, name("key"), offset).await,
+            "logs" => logs::list(&mut handle, range).await,
+            "log" => logs::log(&mut handle, name("name"), parameters.number("before")?).await,
+            "message" => {
+                let position = parameters.number("position")?;
+                logs::message(&mut handle, name("log"), position, offset).await
+            }
             "locks" => locks(&mut handle, range).await,
             "leases" => leases(&mut handle, parameters.number("after")?),
             "watches" => watches(&mut handle),
@@ -188,7 +222,7 @@ impl Admin {
             }
             "znodes" => {
                 let path = parameters.bytes("path").unwrap_or(Bytes::from_static(b"/"));
-                znodes::page(&mut handle, &path, after.as_deref()).await
+                znodes::page(&mut handle, &path, after.as_deref(), offset).await
             }
             _ => sessions(&mut handle, parameters.number("after")?),
         }
@@ -212,29 +246,28 @@ async fn keys(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
     let Response::Range { revision, items, more } = response else {
         return Err(unexpected_response());
     };
-    let item = |RangeItem { key, item }: &RangeItem| describe(handle, key, item, Values::Left);
+    let item = |RangeItem { key, item }: &RangeItem| describe(handle, key, item);
     let items: Vec<Map<String, Value>> = items.iter().map(item).collect();
     Ok(json!({ "items": items, "more": more, "revision": revision }))
 }
 
-async fn key(handle: &mut Handle, key: Bytes) -> Result<Value, Error> {
+/// Describes a key, with the part of its value that starts at `offset`.
+async fn key(handle: &mut Handle, key: Bytes, offset: u64) -> Result<Value, Error> {
     check_outside_tree(&key)?;
     let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
     let Response::Get { item, .. } = handle.call(get).await? else {
         return Err(unexpected_response());
     };
     let Some(item) = item else { return Ok(Value::Null) };
-    let value_bytes = item.value.len();
-    let item = Item { value: truncated(&item.value), ..item };
-    let mut object = describe(handle, &key, &item, Values::Shown);
-    object.insert("value_bytes".to_owned(), value_bytes.into());
-    object.insert("is_whole".to_owned(), (item.value.len() == value_bytes).into());
+    let mut object = describe(handle, &key, &item);
+    object.insert("value_bytes".to_owned(), item.value.len().into());
+    value::insert_part(&mut object, "value", &item.value, offset);
     Ok(object.into())
 }
 
 /// Describes a key, with the ID of its lease if it has one.
-fn describe(handle: &Handle, key: &[u8], item: &Item, values: Values) -> Map<String, Value> {
-    let mut object = item_json(key, item, values);
+fn describe(handle: &Handle, key: &[u8], item: &Item) -> Map<String, Value> {
+    let mut object = item_json(key, item, Values::Left);
     if let Expiry::Session(session) = item.end()
         && let Some(id) = handle.lease_id(session)
     {
@@ -256,15 +289,6 @@ async fn locks(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
     };
     let locks: Vec<Map<String, Value>> = locks.iter().map(lock_json).collect();
     Ok(json!({ "locks": locks, "more": more, "now_ms": now_ms }))
-}
-
-/// Truncates a value for display. UTF-8 text is cut at a character boundary.
-fn truncated(value: &Bytes) -> Bytes {
-    let end = match std::str::from_utf8(value) {
-        Ok(text) => text.floor_char_boundary(VALUE_BYTES_MAX),
-        Err(_) => value.len().min(VALUE_BYTES_MAX),
-    };
-    value.slice(..end)
 }
 
 /// Lists the sessions whose ids are greater than `after`.
@@ -324,8 +348,8 @@ fn watches(handle: &mut Handle) -> Result<Value, Error> {
     }))
 }
 
-/// The error for a login over an unencrypted remote connection. It is not a 401, so that a browser
-/// does not prompt for a password.
+/// The error for a login over an unencrypted remote connection. It is not a 401, so that neither
+/// the browser nor the console asks for a password.
 fn plaintext_login_error() -> Error {
     let message = "login without TLS is allowed only from the node's own host, because the password would cross the network unencrypted";
     Error::not_done(ErrorCode::PermissionDenied, message)
@@ -368,26 +392,6 @@ mod tests {
         assert_eq!(login("bearer abc"), Ok(Some(Login::Token("abc".to_owned()))));
         for bad in ["", "Basic", "Basic %", "Basic YWRh", "Digest YWRhOmE="] {
             assert_eq!(login(bad), Err(ErrorCode::BadRequest), "{bad}");
-        }
-    }
-
-    #[test]
-    fn long_text_is_truncated_at_a_character_boundary() {
-        let value = Bytes::from(format!("x{}", "é".repeat(VALUE_BYTES_MAX)));
-        let shown = truncated(&value);
-        assert!(std::str::from_utf8(&shown).is_ok() && shown.len() == VALUE_BYTES_MAX - 1);
-        assert_eq!(truncated(&Bytes::from(vec![0xff; 1 << 20])).len(), VALUE_BYTES_MAX);
-    }
-
-    /// An external resource would fail to load behind a firewall, and would reveal the console's
-    /// users to a third party.
-    #[test]
-    fn console_loads_no_external_resources() {
-        for text in [PAGE, STYLE, SCRIPT] {
-            for foreign in ["http://", "https://", "//cdn", "@import", "url(", "innerHTML"] {
-                let allowed = if foreign == "http://" { "http://www.w3.org/2000/svg" } else { "-" };
-                assert!(!text.replace(allowed, "").contains(foreign), "{foreign}");
-            }
         }
     }
 }

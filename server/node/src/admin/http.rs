@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::header::{
-    ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST,
+    ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue,
     REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1::Builder;
@@ -99,22 +99,34 @@ async fn handle(
     let authorization = authorization
         .map(|credentials| String::from_utf8_lossy(credentials.as_bytes()).into_owned());
     let http_client = HttpClient { authorization, ..client };
-    respond(admin.route(kind, uri.path(), uri.query().unwrap_or(""), &http_client).await)
+    let page = admin.route(kind, uri.path(), uri.query().unwrap_or(""), &http_client).await;
+    let mut response = respond(page);
+    if response.status() == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge(request));
+    }
+    response
+}
+
+/// The challenge of a 401 response. `Basic` makes a browser prompt for a password, so the console's
+/// script, which has its own form, gets `Bearer`.
+fn challenge(request: &Request<Incoming>) -> HeaderValue {
+    HeaderValue::from_static(if request.headers().contains_key("x-requested-with") {
+        "Bearer realm=\"holdfast\""
+    } else {
+        "Basic realm=\"holdfast\", charset=\"UTF-8\""
+    })
 }
 
 fn respond(page: Page) -> Response<String> {
-    let mut response = Response::builder()
+    Response::builder()
         .status(page.status)
         .header(CONTENT_TYPE, page.content_type)
         .header(CACHE_CONTROL, "no-store")
         .header(CONTENT_SECURITY_POLICY, CONTENT_POLICY)
         .header(REFERRER_POLICY, "no-referrer")
-        .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
-    if page.status == StatusCode::UNAUTHORIZED {
-        // This header makes a browser prompt for a user name and password.
-        response = response.header(WWW_AUTHENTICATE, "Basic realm=\"holdfast\", charset=\"UTF-8\"");
-    }
-    response.body(page.text).expect("all parts are constants")
+        .header(X_CONTENT_TYPE_OPTIONS, "nosniff")
+        .body(page.text)
+        .expect("all parts are constants")
 }
 
 #[cfg(test)]

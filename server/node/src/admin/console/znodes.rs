@@ -11,7 +11,8 @@ use support::json::insert_bytes;
 use znode::keys::{self, Key};
 use znode::{AclEntry, DataForm, Entry, Node, Permissions};
 
-use super::{ROWS_MAX, truncated, unexpected_response};
+use super::value::insert_part;
+use super::{ROWS_MAX, unexpected_response};
 
 /// Reads reserved keys from this node, all at the revision of the first read.
 struct Reader<'a> {
@@ -19,12 +20,13 @@ struct Reader<'a> {
     revision: u64,
 }
 
-/// Returns the znode at `path`, and its children whose paths sort after `after`. The znode is
-/// `null` if it does not exist.
+/// Returns the znode at `path` with its data from `offset` on, and its children whose paths sort
+/// after `after`. The znode is `null` if it does not exist.
 pub(super) async fn page(
     handle: &mut Handle,
     path: &[u8],
     after: Option<&[u8]>,
+    offset: u64,
 ) -> Result<Value, Error> {
     if !znode::path::is_valid(path) || !after.is_none_or(znode::path::is_valid) {
         let message = "expected an absolute path such as /a/b, without a trailing slash";
@@ -38,10 +40,7 @@ pub(super) async fn page(
     let Some(node) = node else {
         return Ok(json!({ "znode": znode, "children": [], "more": false }));
     };
-    let data = reader.data(path, &node).await?;
-    let shown = truncated(&data);
-    insert_bytes(&mut znode, "data", &shown);
-    znode.insert("is_whole".to_owned(), (shown.len() == data.len()).into());
+    insert_part(&mut znode, "data", &reader.data(path, &node).await?, offset);
     znode.insert("acl".to_owned(), reader.masked_acl(node.record.acl).await?.into());
 
     let (mut start, end) = keys::children(path);
