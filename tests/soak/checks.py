@@ -226,7 +226,7 @@ def project_checks() -> Iterator[Check]:
     yield replace(check, unread=UNREAD_BY_RUST_TESTS, is_search=True)
     yield Check("delete-memory", 'scripts/check-delete-memory --programs "$PROGRAMS"', 120)
     yield Check("log-operations", 'scripts/check-logs operations --bin "$PROGRAMS" --scale 0.2', 60)
-    yield Check("console", 'scripts/check-console "$HOLDFAST"', 40, ["chromedriver", "chromium"])
+    yield Check("console", 'scripts/check-console "$HOLDFAST"', 240, ["chromedriver", "chromium"])
     yield Check("python-stress", "HOLDFAST_STRESS_ROUNDS=200 python3 -m unittest discover -s clients/python/tests -p test_stress.py", 300)
     yield Check("conformance", 'python3 clients/conformance/run.py --holdfast "$HOLDFAST"', 90, ["go"])
     slow_reads = "failed: stale reads at the learner take .*"

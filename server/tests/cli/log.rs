@@ -330,8 +330,9 @@ fn read_stops_before_a_position_or_a_time_and_a_consumer_resumes_there() {
 #[test]
 fn json_copies_any_bytes_and_resumes() {
     let node = Node::start();
+    let controls = vec![1; 900_000];
     let values: [&[u8]; 6] =
-        [b"", b"a\r\n\"\\", b"\xff\0", "\u{feff}größe\u{9b}".as_bytes(), b"x\r", &[1; 900_000]];
+        [b"", b"a\r\n\"\\", b"\xff\0", "\u{feff}größe\u{9b}".as_bytes(), b"x\r", &controls];
     for value in values {
         run_with_input(&mut node.client(&words("log append a")), value).expect(0, &[]);
     }
