@@ -350,7 +350,7 @@ func (p *Producer) seal() {
 
 // sealAfterLinger seals the open batch of an idle producer, at once or with a timer.
 func (p *Producer) sealAfterLinger() {
-	if b := p.open; p.linger == 0 {
+	if b := p.open; p.linger == 0 || b != nil && b.builder.Bytes()+packed.OverheadBytes >= p.batchBytes {
 		p.seal()
 	} else if b != nil && b.timer == nil {
 		b.timer = time.AfterFunc(p.linger, func() {

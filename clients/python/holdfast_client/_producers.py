@@ -169,17 +169,19 @@ class ProducerState:
             batch.size += size
             batch.values.append(value)
         else:
-            self._stop_lingering()
+            self.stop_lingering()
             batch = Batch([value], HEADER_BYTES_MAX + size)
             self._has_accepted = True
             self._core.unflushed.add(self)
             self._batches.append(batch)
         index = len(batch.values) - 1
+        if batch.size + OVERHEAD_BYTES >= self._batch_bytes:
+            batch.due.notify()
         self._start_worker()
         if self._core.closed:  # A signal handler has closed the client, before or after the message was queued.
             raise error_of(CLOSED._replace(certainty=Certainty.UNKNOWN))
         if self._process.is_exiting:
-            self._stop_lingering()
+            self.stop_lingering()
             yield from self._await_batch(batch, self._deadline(timeout))
         return batch, index
 
@@ -193,7 +195,7 @@ class ProducerState:
         if self._callers and not (yield from self._await_turn(until, needs_room=False)):
             raise _still_sending()
         if self._batches:
-            self._stop_lingering()
+            self.stop_lingering()
             yield from self._await_batch(self._batches[-1], until)
         else:
             self._report_error()
@@ -216,16 +218,21 @@ class ProducerState:
     def abandon(self) -> None:
         """Refuses further messages. The queued ones are still sent."""
         self._is_closed = True
-        self._stop_lingering()
+        self.stop_lingering()
 
     def drain(self, until: float) -> Flow[None]:
         """Waits until the queued messages are stored or have failed, or until the deadline. Never raises."""
         last = self._batches[-1] if self._batches else None
-        self._stop_lingering()
+        self.stop_lingering()
         while last and not last.finished.was_notified and self._core.now < until:
             yield from self._pause(last.finished, until)
         if not self._batches and not self._error:
             self._core.unflushed.discard(self)  # An interrupt may have ended `send` before it queued its message.
+
+    def stop_lingering(self) -> None:
+        # A finalizer may call this while another thread removes the last batch.
+        with contextlib.suppress(IndexError):
+            self._batches[-1].due.notify()
 
     def restart_worker(self) -> None:
         self._dismiss_worker()
@@ -316,11 +323,6 @@ class ProducerState:
         if not self._worker and not self._is_starting and self._batches:
             self._core.spawned.append(self._work())
             self._is_starting = True
-
-    def _stop_lingering(self) -> None:
-        # A finalizer may call this while another thread removes the last batch.
-        with contextlib.suppress(IndexError):
-            self._batches[-1].due.notify()
 
     def _await_linger(self, batch: Batch, dismissed: Signal) -> Flow[None]:
         until = self._core.now + self._linger

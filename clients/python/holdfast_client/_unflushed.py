@@ -19,6 +19,8 @@ class Flushable(Protocol):
 
     def drain(self, until: float) -> Flow[None]: ...
 
+    def stop_lingering(self) -> None: ...
+
     def restart_worker(self) -> None: ...
 
     def stop(self) -> None: ...
@@ -51,7 +53,10 @@ class Unflushed:
 
     def drain(self, until: float) -> Flow[None]:
         """Waits until each producer has stored its queued messages or has failed, or until the deadline. Never raises."""
-        for producer in list(self._producers):
+        producers = list(self._producers)
+        for producer in producers:
+            producer.stop_lingering()
+        for producer in producers:
             yield from producer.drain(until)
 
     def restart_workers(self) -> None:

@@ -102,6 +102,22 @@ class Close(ClusterTest):
             raise KeyboardInterrupt
         self.assertIn("1 messages", logs.output[0])
 
+    def test_no_producer_lingers_while_the_close_waits_for_another(self) -> None:
+        # A producer that could not store its messages used up the deadline of the lingering ones behind it.
+        stuck = self.closing.log("closed").producer()._state
+        self.closing._runner.call(lambda: stuck._core.unflushed.add(stuck))
+        self.closing.log("closed").producer(linger=3600).send("a")
+        are_due = []
+
+        def drain(_until):
+            are_due.extend(batch.due.was_notified for it in stuck._core.unflushed._producers for batch in it._batches)
+            stuck._core.unflushed.discard(stuck)
+            yield from ()
+
+        with mock.patch.object(stuck, "drain", drain):
+            self.closing.close()
+        self.assertEqual(are_due, [True])
+
 
 class TaskClose(AsyncClusterTest):
     async def test_close_flushes_the_producers(self) -> None:

@@ -31,9 +31,10 @@ impl Producers {
 
     /// Waits until every accepted message is stored or has failed.
     pub(crate) async fn flush(&self) {
-        for channel in self.all() {
+        let flushes: Vec<_> = self.all().iter().map(|channel| channel.flush()).collect();
+        for flush in flushes {
             // `take_loss` reports the failure.
-            channel.flush().await.ok();
+            flush.await.ok();
         }
     }
 

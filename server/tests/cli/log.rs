@@ -368,7 +368,23 @@ fn malformed_json_names_its_line_and_keeps_the_earlier_ones() {
 }
 
 #[test]
-fn end_of_the_input_ends_the_linger_time() {
+fn neither_many_short_lines_nor_the_end_of_the_input_wait_for_the_linger_time() {
     let node = Node::start();
-    assert_eq!(positions(append_lines(&node, "l --linger 1h", "a\nb\n")).len(), 2);
+    let appended = append_lines(
+        &node,
+        "l --linger 1h",
+        &"y
+"
+        .repeat(150_000),
+    );
+    assert_eq!(positions(appended).len(), 150_000);
+}
+
+/// Regression: a single value was stored without being decoded.
+#[test]
+fn flags_for_lines_refuse_a_single_value() {
+    let node = Node::start();
+    for flags in ["x --from-json", "--after 0 --from-json", "x --as p --linger 1h"] {
+        log(&node, &format!("append l {flags}")).expect(2, &[]);
+    }
 }

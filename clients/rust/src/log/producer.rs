@@ -265,7 +265,8 @@ impl Producer {
             queue.seal(self.batch_bytes.max(bytes));
         }
         let receipt = queue.push(message, source);
-        if is_full || queue.is_idle {
+        queue.is_due |= queue.open.bytes() + BATCH_OVERHEAD_BYTES >= self.batch_bytes;
+        if is_full || queue.is_idle || queue.is_due {
             wake_sender(queue);
         }
         Ok(Some(receipt))

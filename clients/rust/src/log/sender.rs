@@ -131,7 +131,7 @@ impl Sender {
             let mut queue = self.channel.lock();
             let is_idle = self.in_flight.is_empty();
             let has_open = queue.open.count() > 0;
-            let is_due = queue.is_closed || is_idle && queue.is_flushing();
+            let is_due = queue.is_closed || is_idle && queue.is_due;
             if queue.sealed.is_empty()
                 && has_open
                 && (is_due || is_idle && self.linger.has_ended(cx))

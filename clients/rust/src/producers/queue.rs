@@ -45,8 +45,8 @@ pub(crate) struct Queue {
     pub(crate) sender: Option<Waker>,
     /// Whether nothing is in flight or open, so that the sender waits for any message.
     pub(crate) is_idle: bool,
-    /// The outcome for which a flush waits, if its batch could not be sealed.
-    flushed: Option<Arc<Outcome>>,
+    /// Whether the open batch must not linger, because it is full or a flush waits for it.
+    pub(crate) is_due: bool,
     pub(crate) is_closed: bool,
     pub(crate) failure: Option<Error>,
     /// The number of messages that have failed.
@@ -72,25 +72,23 @@ impl Channel {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until all messages that have been accepted so far are stored.
-    pub(crate) async fn flush(&self) -> Result<()> {
-        let latest = {
-            let mut queue = self.lock();
-            if let Some(failure) = &queue.failure {
-                return Err(failure.clone());
+    /// Sends the messages that have been accepted so far. The future waits until they are stored.
+    pub(crate) fn flush(&self) -> impl Future<Output = Result<()>> + use<> {
+        let mut queue = self.lock();
+        let failure = queue.failure.clone();
+        if queue.sealed.len() < SEALED_MAX {
+            queue.seal(0);
+        }
+        queue.is_due = queue.open.count() > 0;
+        let outcome = if queue.is_due { Some(&queue.open_outcome) } else { queue.latest.as_ref() };
+        let latest = outcome.map(|outcome| Receipt::new(outcome, 0));
+        wake_sender(queue);
+        async move {
+            match (failure, latest) {
+                (Some(failure), _) => Err(failure),
+                (None, Some(receipt)) => receipt.await.map(drop),
+                (None, None) => Ok(()),
             }
-            if queue.sealed.len() < SEALED_MAX {
-                queue.seal(0);
-            }
-            queue.flushed = (queue.open.count() > 0).then(|| Arc::clone(&queue.open_outcome));
-            let outcome = queue.flushed.as_ref().or(queue.latest.as_ref());
-            let latest = outcome.map(|outcome| Receipt::new(outcome, 0));
-            wake_sender(queue);
-            latest
-        };
-        match latest {
-            Some(receipt) => receipt.await.map(drop),
-            None => Ok(()),
         }
     }
 
@@ -120,11 +118,6 @@ impl Queue {
         self.latest.is_some() || self.open.count() > 0
     }
 
-    /// Returns whether a flush waits for the open batch.
-    pub(crate) fn is_flushing(&self) -> bool {
-        self.flushed.is_some()
-    }
-
     /// Seals the open batch if it has a message, and opens one with memory for `capacity` bytes.
     pub(crate) fn seal(&mut self, capacity: usize) {
         let count = self.open.count();
@@ -135,7 +128,7 @@ impl Queue {
             let fingerprint = self.checksum.map(|checksum| Fingerprint { checksum, source });
             let bytes = batch.finish().expect("the batch has a message");
             let outcome = mem::take(&mut self.open_outcome);
-            (self.latest, self.flushed) = (Some(Arc::clone(&outcome)), None);
+            (self.latest, self.is_due) = (Some(Arc::clone(&outcome)), false);
             self.sealed.push_back(Sealed { bytes, count, fingerprint, outcome });
         }
     }

@@ -49,7 +49,7 @@ fn logs_are_listed_in_pages_with_their_retention_and_consumers() {
     let [message] = &all_messages(&admin, "a/000")[..] else { panic!("{trimmed}") };
     assert_eq!(message["value"], "3");
     let discarded = format!("message?log=a/000&position={}", first["logs"][0]["first"]);
-    for path in ["log?name=a/", &discarded] {
+    for path in ["log?name=a/", &discarded, "message?log=a/000&position=999999999"] {
         assert_eq!(get_console(&admin, path, ""), (200, Value::Null), "{path}");
     }
 }

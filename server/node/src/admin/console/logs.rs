@@ -207,7 +207,8 @@ async fn statuses(handle: &mut Handle, names: KeyRange) -> Result<(Vec<LogStatus
     Ok((logs, more))
 }
 
-/// Reads one page from `position` on. Returns `None` if the messages there have been discarded.
+/// Reads one page from `position` on. Returns `None` if the messages there have been discarded, or
+/// if the cluster has not reached that position.
 async fn read(
     handle: &mut Handle,
     log: &Bytes,
@@ -219,7 +220,11 @@ async fn read(
     match call(handle, LogRequest::Read(read)).await {
         Ok(LogResponse::Page(page)) => Ok(Some(page)),
         Ok(_) => Err(unexpected_response()),
-        Err(error) if error.code == ErrorCode::MessagesMissed => Ok(None),
+        Err(error)
+            if matches!(error.code, ErrorCode::MessagesMissed | ErrorCode::FutureRevision) =>
+        {
+            Ok(None)
+        }
         Err(error) => Err(error),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
+use std::future::ready;
 use std::io::Write;
 use std::pin::pin;
 use std::time::Duration;
@@ -84,11 +85,11 @@ pub(super) struct Args {
     #[arg(long, requires = "lines")]
     complete: bool,
     /// Each line is an object with `value` or `value_hex`, as `log read -o json` prints it
-    #[arg(long, requires = "lines", conflicts_with_all = ["oversized", "follow"])]
+    #[arg(long, requires = "lines", conflicts_with_all = ["oversized", "follow", "value", "after"])]
     from_json: bool,
     /// Wait this long for further lines before sending a batch [default: no wait]
     #[arg(long, value_name = "TIME", value_parser = duration_arg)]
-    #[arg(requires = "lines", conflicts_with = "follow")]
+    #[arg(requires = "lines", conflicts_with_all = ["follow", "value", "after"])]
     linger: Option<Duration>,
     #[command(flatten)]
     line: LineArgs,
@@ -269,6 +270,10 @@ impl LineStream<'_> {
             for line in batch {
                 number += 1;
                 if let Some(message) = self.message(line, number)? {
+                    if self.args.linger.is_some() && receipts.capacity() == 0 {
+                        // The receipts report a failure.
+                        self.producer.flush().await.ok();
+                    }
                     let room = receipts.reserve().await.expect("`run` drops this future first");
                     room.send((number, self.producer.send(message).await.map_err(failure_of)?));
                     self.sent.set(number);
@@ -341,7 +346,16 @@ impl LineStream<'_> {
         let mut waiting = Vec::new();
         while receipts.recv_many(&mut waiting, PRINTED_AT_ONCE).await > 0 {
             for (number, receipt) in waiting.drain(..) {
-                let position = receipt.await.map_err(|error| {
+                let mut receipt = pin!(receipt);
+                let stored = tokio::select! {
+                    biased;
+                    stored = &mut receipt => stored,
+                    () = ready(()) => {
+                        self.printer.write(self.unprinted.take()).await?;
+                        receipt.await
+                    }
+                };
+                let position = stored.map_err(|error| {
                     // If this batch was not applied, no later batch was, so no line is in doubt.
                     if error.certainty() == Certainty::NotDone {
                         self.sent.set(self.stored.get());
