@@ -4,12 +4,15 @@
 pub fn escaped(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                '"' | '\'' => text.push(letter),
-                _ => text.extend(letter.escape_debug()),
-            }
+        let mut rest = chunk.valid();
+        while let Some(end) = rest.bytes().position(|it| it == b'\\' || !matches!(it, b' '..=b'~'))
+        {
+            let mut letters = rest[end..].chars();
+            text.push_str(&rest[..end]);
+            text.extend(letters.next().into_iter().flat_map(char::escape_debug));
+            rest = letters.as_str();
         }
+        text.push_str(rest);
         for byte in chunk.invalid() {
             text.extend(byte.escape_ascii().map(char::from));
         }
