@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import unittest
+from collections.abc import Iterator
 from contextlib import suppress
 from unittest import mock
 
@@ -106,11 +107,12 @@ class Close(ClusterTest):
         # A producer that could not store its messages used up the deadline of the lingering ones behind it.
         stuck = self.closing.log("closed").producer()._state
         self.closing._runner.call(lambda: stuck._core.unflushed.add(stuck))
-        self.closing.log("closed").producer(linger=3600).send("a")
-        are_due = []
+        lingering = self.closing.log("closed").producer(linger=3600)
+        lingering.send("a")
+        are_due: list[bool] = []
 
-        def drain(_until):
-            are_due.extend(batch.due.was_notified for it in stuck._core.unflushed._producers for batch in it._batches)
+        def drain(_until: float) -> Iterator[None]:
+            are_due.extend(batch.due.was_notified for batch in lingering._state._batches)
             stuck._core.unflushed.discard(stuck)
             yield from ()
 
