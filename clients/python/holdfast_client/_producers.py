@@ -90,7 +90,15 @@ class ProducerState:
     _sequence: int
 
     def __init__(
-        self, core: Core, log: bytes, name: bytes, requirements: list[Require], timeout: float, opened: LogWritten, checksum: int | None
+        self,
+        core: Core,
+        log: bytes,
+        name: bytes,
+        requirements: list[Require],
+        timeout: float,
+        linger: float,
+        opened: LogWritten,
+        checksum: int | None,
     ) -> None:
         room = opened.bytes_max - sum(map(_size_of, requirements))
         self.resumed_count = opened.number
@@ -104,7 +112,7 @@ class ProducerState:
         self._has_accepted = False
         self._requirements = requirements
         self._timeout = timeout
-        self._linger = 0.0
+        self._linger = linger
         """How long an idle producer waits for further messages."""
         self._batch_bytes = min(BATCH_BYTES, room)
         self._process = current_process()
@@ -137,9 +145,7 @@ class ProducerState:
     ) -> Flow[ProducerState]:
         opened = yield from _write(core, log, OpenCursor(CursorKind.PRODUCER, name), core.until(timeout))
         checksum = (yield from _read_checksum(core, log, name, opened.number, timeout)) if name else None
-        producer = cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, opened, checksum)
-        producer._linger = linger
-        return producer
+        return cls(core, log, name, requirements, TIMEOUT_SECONDS if timeout is None else timeout, linger, opened, checksum)
 
     def begin_resume(self) -> Resumption:
         self._check_unused()
