@@ -21,6 +21,7 @@ from clusters import HOST, NAME, NAME_HOSTS, UNCERTIFIED_HOST
 
 HEADER = struct.Struct("<4sIIBBHQ")
 """Magic and version, checksum, body length, kind, flags, reserved, request id."""
+PREFIX_READ = 0x68
 REQUESTS = {
     0x01: "hello",
     0x02: "ping",
@@ -37,6 +38,7 @@ REQUESTS = {
     0x60: "log_write",
     0x61: "log_read",
     0x63: "log_read",
+    PREFIX_READ: "log_read",
 }
 REPLIES = {
     "put": 0x90,
@@ -50,6 +52,7 @@ REPLIES = {
     "lock_released": 0xC2,
     "log_written": 0xE0,
     "log_page": 0xE1,
+    "prefix_page": 0xE6,
 }
 WELCOME_REPLY = 0x81
 ERROR_REPLY = 0xFF
@@ -286,7 +289,7 @@ class Proxy:
             opens_stream, data = name == "watch_open", frame.data
             if name in ("watch", "watch_open") and data[-1]:  # The last field says whether the first reply waits.
                 name = "waiting_watch"
-            elif name == "log_read" and _log_read_waits(data):
+            elif name == "log_read" and _log_read_waits(frame):
                 name = "waiting_log_read"
             elif name == "watch_cancel":
                 (stream,) = struct.unpack_from("<Q", data, HEADER.size)
@@ -338,11 +341,12 @@ class Proxy:
         return with_checksum(data[: HEADER.size] + body)
 
 
-def _log_read_waits(request: bytes) -> bool:
-    """The field *wait* of a reader's or a consumer's request, which follows the log's name, its ID and the start."""
-    start = HEADER.size + 4 + struct.unpack_from("<I", request, HEADER.size)[0] + 8
-    has_number = request[start] in (1, 2)
-    return bool(request[start + (9 if has_number else 1)])
+def _log_read_waits(request: Frame) -> bool:
+    """The field *wait* of a reader's or a consumer's request. It follows the start, which follows a prefix, or a log's name and ID."""
+    id_bytes = 0 if request.kind == PREFIX_READ else 8
+    start = HEADER.size + 4 + struct.unpack_from("<I", request.data, HEADER.size)[0] + id_bytes
+    has_number = request.data[start] in (1, 2, 4)
+    return bool(request.data[start + (9 if has_number else 1)])
 
 
 def _refuse_version(hello: Frame, limit: int) -> bytes | None:
