@@ -45,8 +45,9 @@ type Draft struct {
 	// unchanged requires what the reads have seen.
 	unchanged []Op
 	// writes has nil for a deletion.
-	writes     map[string][]byte
-	numbered   []Op
+	writes map[string][]byte
+	// additions has the numbered puts and the appends, which must not take effect twice.
+	additions  []Op
 	incomplete bool
 	// failed has the operations of a commit that returned an error, and maybeDone whether any
 	// attempt may have stored them.
@@ -111,21 +112,26 @@ func (d *Draft) Delete(key string) { d.failed, d.writes[key] = nil, nil }
 // PutNumbered creates a numbered key of prefix at the commit, as [KV.PutNumbered] does. The draft's
 // own reads do not return the key, because it has no number yet.
 func (d *Draft) PutNumbered(prefix string, value []byte) {
-	d.failed, d.numbered = nil, append(d.numbered, OpPutNumbered(prefix, bytes.Clone(value)))
+	d.failed, d.additions = nil, append(d.additions, OpPutNumbered(prefix, bytes.Clone(value)))
 }
+
+// LogAppend runs an [OpLogAppend] or an [OpLogAppendMessages] at the commit. If its
+// [LogAppendOp.After] does not hold, the commit is a conflict. A draft cannot have both an append and
+// a numbered key.
+func (d *Draft) LogAppend(op LogAppendOp) { d.failed, d.additions = nil, append(d.additions, op) }
 
 // Commit applies the writes atomically, and empties the draft. It returns false and changes nothing
 // after a conflict; the application then starts again from its first read.
 //
 // After an error, a Commit that directly follows sends the same transaction again. If the outcome is
-// unknown and the draft has a numbered key, that Commit fails instead, so that no value is stored
-// under two numbers.
+// unknown and the draft has a numbered key or an append, that Commit fails instead, so that no value
+// is stored twice.
 func (d *Draft) Commit(ctx context.Context) (bool, error) {
 	ops, maybeDone, incomplete := d.failed, d.failed != nil && d.maybeDone, d.incomplete
-	if maybeDone && traitsOf(ops).numbered {
-		return false, &Error{Code: ErrUnavailable, Message: "an earlier attempt of the commit may have created its numbered keys"}
+	if all := traitsOf(ops); maybeDone && (all.numbered || all.appends) {
+		return false, &Error{Code: ErrUnavailable, Message: "an earlier attempt of the commit may have stored its numbered keys or messages"}
 	}
-	if len(d.writes)+len(d.numbered) > 0 {
+	if len(d.writes)+len(d.additions) > 0 {
 		ops = d.ops()
 	}
 	*d = *d.kv.NewDraft()
@@ -167,5 +173,5 @@ func (d *Draft) ops() []Op {
 			ops = append(ops, OpDelete(Key(key)))
 		}
 	}
-	return append(ops, d.numbered...)
+	return append(ops, d.additions...)
 }

@@ -68,6 +68,21 @@ func TestReadOrWriteDiscardsAFailedCommit(t *testing.T) {
 	})
 }
 
+func TestAppendWithAnUnknownOutcomeIsNotCommittedAgain(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.Transaction, hangUp)
+		draft := n.client.NewDraft()
+		draft.LogAppend(OpLogAppend("log", nil))
+		for range 2 {
+			_, err := draft.Commit(t.Context())
+			wantError(t, err, ErrUnavailable, Unknown)
+		}
+		if sent := n.count(wire.Transaction); sent != 1 {
+			t.Errorf("the transaction was sent %d times", sent)
+		}
+	})
+}
+
 func TestDraftKeepsItsOwnCopyOfAValue(t *testing.T) {
 	draft, value := KV{}.NewDraft(), []byte("a")
 	draft.Put("key", value)

@@ -234,6 +234,46 @@ func ExampleConsumer() {
 	// Output: invoice for pizza
 }
 
+func ExampleLogPrefix() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	// The transfer is stored in both logs or in neither, and only if ann's log is still empty.
+	if _, err := client.Txn(ctx,
+		holdfast.OpLogAppend("account-ann", []byte("-5")).After(0),
+		holdfast.OpLogAppend("account-bob", []byte("+5")),
+	); err != nil {
+		log.Fatal(err)
+	}
+
+	for message, err := range client.LogPrefix("account-").Messages(ctx, holdfast.FromBeginning()) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(message.Log, string(message.Value))
+	}
+	// Output:
+	// account-ann -5
+	// account-bob +5
+}
+
+func ExampleLog_AppendMessages() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	shipments := client.Log("shipments")
+	sent := holdfast.Message{Key: []byte("order 17"), Value: []byte("sent"), Headers: []holdfast.Header{{Name: "carrier", Value: []byte("rail")}}}
+	if _, err := shipments.AppendMessages(ctx, []holdfast.Message{sent}); err != nil {
+		log.Fatal(err)
+	}
+
+	for message, err := range shipments.Messages(ctx, holdfast.FromLast(1)) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%s: %s %s\n", message.Key, message.Value, message.Headers)
+	}
+	// Output: order 17: sent [{carrier rail}]
+}
+
 func ExampleClient_Lock() {
 	ctx, client := context.Background(), connect()
 	defer client.Close()

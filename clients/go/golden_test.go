@@ -60,6 +60,7 @@ func goldenRequests() map[string]request {
 		"log_append":       with(orders(), toOrders),
 		"log_append_after": with(orders(), toOrders, ExpectLast(9), WithOps(Require(Holds("job", 41)))),
 		"log_open":         orders(logOp{tag: logOpen, cursor: billing}),
+		"log_open_at":      orders(logOp{tag: logOpenAt, cursor: billing, number: math.MaxUint64}),
 		"log_produce":      produce,
 		"log_commit": with(orders(logOp{tag: logAdvance, cursor: billing, sequence: 2, number: 13}),
 			WithOps(OpPut("city", berlin)), WithAppend("invoices", messages...)),
@@ -69,11 +70,11 @@ func goldenRequests() map[string]request {
 		"log_retain":              orders(logOp{tag: logRetain, retention: Retention{time.Minute, 1 << 30}}),
 		"log_delete":              orders(logOp{tag: logDelete}),
 		"log_read_beginning":      logReadRequest{log: "orders"},
-		"log_read_position":       logReadRequest{"orders", 7, FromPosition(11), later, nil},
+		"log_read_position":       logReadRequest{log: "orders", id: 7, start: FromPosition(11), waitUntil: later},
 		"log_read_time":           logReadRequest{log: "orders", start: FromTime(time.UnixMilli(1_700_000_000_000))},
-		"log_read_end":            logReadRequest{"orders", 0, FromEnd(), later, nil},
+		"log_read_end":            logReadRequest{log: "orders", start: FromEnd(), waitUntil: later},
 		"log_limit":               orders(logOp{tag: logLimit, retention: Retention{Age: time.Minute}}),
-		"log_consume":             logReadRequest{"orders", 7, FromPosition(11), later, &billing},
+		"log_consume":             logReadRequest{log: "orders", id: 7, start: FromPosition(11), waitUntil: later, consumer: &billing},
 		"log_producers":           logProducersRequest{"orders", Key("shop")},
 		"log_produce_fingerprint": withFingerprint,
 		"log_list":                logListRequest{Prefix("or")},
@@ -179,10 +180,12 @@ type unpackedPage struct {
 }
 
 func decodeUnpackedPage(d *wire.Decoder) unpackedPage {
-	r := LogReader{page: decodeLogPage(d)}
+	r := LogReader{page: logReadRequest{log: "orders", isPrefix: d.Kind() == wire.LogPrefixPage}.decodePage(d)}
 	page := unpackedPage{id: r.page.id, next: r.page.next, more: r.page.more}
 	for len(r.page.batches) > 0 {
-		page.messages = append(page.messages, r.take())
+		var message Message
+		r.take(&message)
+		page.messages = append(page.messages, message)
 	}
 	return page
 }
@@ -193,12 +196,12 @@ func goldenReplies() map[string]any {
 	}
 	leader, at := &member{2, "127.0.0.1:7401"}, time.UnixMilli(1_700_000_000_000)
 	message := func(position uint64, after time.Duration, value string) Message {
-		return Message{position, at.Add(after * time.Millisecond), []byte(value)}
+		return Message{Position: position, Time: at.Add(after * time.Millisecond), Value: []byte(value), Log: "orders"}
 	}
 	list := func(missed bool) logList {
 		return logList{true, []LogStatus{{
 			Name: "orders", First: 11, Last: 303, Messages: 6, Bytes: 45, Retention: Retention{time.Minute, 1 << 30},
-			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4, missed}},
+			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4, missed, 0}},
 		}}}
 	}
 	changed, last := notDone(ErrConditionFailed, "the log has changed"), uint64(303)

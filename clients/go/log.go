@@ -1,12 +1,13 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
 	"time"
 
-	"holdfast.invalid/holdfast/internal/packed"
+	"holdfast.invalid/holdfast/internal/wire"
 )
 
 // Log is a named sequence of messages. Their positions rise in commit order, and can have gaps. The
@@ -18,6 +19,8 @@ import (
 type Log struct {
 	kv   KV
 	name string
+	// readsPrefix is set inside a LogPrefix, whose consumers this log stores.
+	readsPrefix bool
 }
 
 // LogStatus is the size, retention and consumers of a log.
@@ -45,6 +48,8 @@ type ConsumerStatus struct {
 	Position, Lag uint64
 	// Missed reports whether messages that the consumer had not committed were discarded.
 	Missed bool
+	// LagTime is the age of the oldest retained message that the consumer has not committed, or 0.
+	LagTime time.Duration
 }
 
 // ProducerStatus is the progress of a named producer.
@@ -68,7 +73,7 @@ const Unlimited = math.MaxInt64
 
 // Log returns the log with this name, without contacting the cluster. The writes of a session's log
 // take effect exactly once. Its producers, readers and consumers do not depend on the session.
-func (kv KV) Log(name string) Log { return Log{kv, name} }
+func (kv KV) Log(name string) Log { return Log{kv: kv, name: name} }
 
 // Logs lists the logs whose names are in a range, sorted by name. A long list takes several
 // requests, and is then not a snapshot of one revision.
@@ -92,8 +97,8 @@ func (l Log) Name() string { return l.name }
 // A CommitOption adds changes that are atomic with a consumer's commit or with an append.
 type CommitOption func(*logWriteRequest)
 
-// WithOps adds operations on keys, such as [Require] and [OpPut], which run before the changes of
-// logs. They cannot include [If], reads, [OpPutNumbered] or [OpPutSequential].
+// WithOps adds operations, such as [Require], [OpPut] and [OpLogAppend]. They cannot include [If],
+// reads, [OpPutNumbered] or [OpPutSequential]. Their appends follow the write's other appends.
 func WithOps(ops ...Op) CommitOption {
 	return func(r *logWriteRequest) { r.ops = append(r.ops, ops...) }
 }
@@ -101,23 +106,29 @@ func WithOps(ops ...Op) CommitOption {
 // WithAppend appends messages to a log. Without messages, it has no effect.
 func WithAppend(log string, messages ...[]byte) CommitOption {
 	return func(r *logWriteRequest) {
-		if len(messages) == 0 {
-			return
+		if len(messages) > 0 {
+			r.add(OpLogAppend(log, messages...))
 		}
-		var builder packed.Builder
-		size := packed.OverheadBytes
-		for _, message := range messages {
-			size += len(message) + 3 // The length of a message below 2 MiB.
-		}
-		builder.Grow(size)
-		for _, message := range messages {
-			builder.Add(message)
-		}
-		r.logOps = append(r.logOps, logOp{log: log, tag: logAppend, batch: builder.Finish()})
 	}
 }
 
-// An AppendOption modifies [Log.AppendWith]. Every [CommitOption] is one.
+// WithAppendMessages is like [WithAppend], for messages with keys and headers.
+func WithAppendMessages(log string, messages ...Message) CommitOption {
+	return func(r *logWriteRequest) {
+		if len(messages) > 0 {
+			r.add(OpLogAppendMessages(log, messages...))
+		}
+	}
+}
+
+// AtPosition makes [Consumer.Commit] store this position instead of the consumer's own, which it
+// must not exceed. The position after a message is the message's own plus 1. The running consumer
+// does not rewind. An append does not accept this option.
+func AtPosition(position uint64) CommitOption {
+	return func(r *logWriteRequest) { r.position = &position }
+}
+
+// An AppendOption modifies [Log.AppendWith] and [Log.AppendMessages]. Every [CommitOption] is one.
 type AppendOption interface{ applyToAppend(*logWriteRequest) }
 
 type expectLast uint64
@@ -138,13 +149,22 @@ func (l Log) Append(ctx context.Context, messages ...[]byte) (first uint64, err 
 
 // AppendWith is like [Log.Append], with conditions or further changes.
 func (l Log) AppendWith(ctx context.Context, messages [][]byte, options ...AppendOption) (first uint64, err error) {
-	if len(messages) == 0 {
-		return 0, notDone(ErrBadRequest, "an append needs at least one message")
-	}
+	return l.append(ctx, OpLogAppend(l.name, messages...), options)
+}
+
+// AppendMessages is like [Log.AppendWith], for messages with keys and headers.
+func (l Log) AppendMessages(ctx context.Context, messages []Message, options ...AppendOption) (first uint64, err error) {
+	return l.append(ctx, OpLogAppendMessages(l.name, messages...), options)
+}
+
+func (l Log) append(ctx context.Context, op LogAppendOp, options []AppendOption) (first uint64, err error) {
 	var req logWriteRequest
-	WithAppend(l.name, messages...)(&req)
+	req.add(op)
 	for _, option := range options {
 		option.applyToAppend(&req)
+	}
+	if req.position != nil {
+		return 0, notDone(ErrBadRequest, "AtPosition applies only to a commit; use ExpectLast for an append")
 	}
 	written, err := l.write(ctx, req)
 	return written.number, err
@@ -202,22 +222,9 @@ func (l Log) Delete(ctx context.Context) error { return l.change(ctx, logOp{tag:
 
 // MoveConsumer sets the position of a consumer, and fences its running instance.
 func (l Log) MoveConsumer(ctx context.Context, name string, to LogStart) error {
-	position := to.number
-	switch to.tag {
-	case startPosition:
-		if position == positionUnresolved {
-			return notDone(ErrBadRequest, "%d is the position of a reader whose start is not resolved; use FromEnd for the end", position)
-		}
-	case startEnd:
-		position = math.MaxUint64
-	case startTime:
-		page, err := l.read(ctx, logReadRequest{log: l.name, start: to})
-		if err != nil {
-			return err
-		}
-		if position = page.next; len(page.batches) > 0 {
-			position = page.batches[0].Position
-		}
+	position, err := l.positionOf(ctx, to)
+	if err != nil {
+		return err
 	}
 	return l.change(ctx, logOp{tag: logMove, cursor: cursor{name: name}, number: position})
 }
@@ -233,11 +240,35 @@ func (l Log) ForgetProducer(ctx context.Context, name string) error {
 }
 
 // withoutSession returns the log for producers and consumers, whose cursors deduplicate writes.
-func (l Log) withoutSession() Log { return l.kv.client.Log(l.name) }
+func (l Log) withoutSession() Log {
+	l.kv = l.kv.client.KV
+	return l
+}
 
-// open starts a new epoch of a cursor. The revision in the reply is the epoch.
-func (l Log) open(ctx context.Context, c cursor, outlasts ...Code) (logWritten, error) {
-	op := l.writeOperation(logWriteRequest{logOps: []logOp{{log: l.name, tag: logOpen, cursor: c}}})
+// positionOf returns the position that stands for start in a move or an open.
+func (l Log) positionOf(ctx context.Context, start LogStart) (uint64, error) {
+	switch start.tag {
+	case startPosition:
+		if start.number == positionUnresolved {
+			return 0, notDone(ErrBadRequest, "%d is the position of a reader whose start is not resolved; use FromEnd for the end", start.number)
+		}
+	case startEnd:
+		return math.MaxUint64, nil
+	case startTime, startLast:
+		page, err := l.read(ctx, l.readRequest(start))
+		return page.position(), err
+	}
+	return start.number, nil
+}
+
+// open starts a new epoch of a cursor, and a new consumer at position. The revision in the reply is
+// the epoch.
+func (l Log) open(ctx context.Context, c cursor, position uint64, outlasts ...Code) (logWritten, error) {
+	open := logOp{log: l.name, tag: logOpen, cursor: c, number: position}
+	if position != 0 {
+		open.tag = logOpenAt
+	}
+	op := l.writeOperation(logWriteRequest{logOps: []logOp{open}})
 	op.outlasts = outlasts
 	return do(ctx, op, decodeLogWritten)
 }
@@ -249,11 +280,14 @@ func (l Log) change(ctx context.Context, op logOp) error {
 }
 
 func (l Log) write(ctx context.Context, req logWriteRequest) (logWritten, error) {
-	switch all := traitsOf(req.ops); {
-	case all.invalid != nil:
-		return logWritten{}, all.invalid
+	all := traitsOf(req.ops)
+	switch invalid := cmp.Or(req.invalid, all.invalid); {
+	case invalid != nil:
+		return logWritten{}, invalid
 	case all.reads || all.numbered || all.sequential || all.depth > 0:
 		return logWritten{}, notDone(ErrBadRequest, "a write of a log cannot have If, a read, OpPutNumbered or OpPutSequential")
+	case all.appends:
+		req.moveAppends()
 	}
 	return do(ctx, l.writeOperation(req), decodeLogWritten)
 }
@@ -267,9 +301,24 @@ func (l Log) writeOperation(req logWriteRequest) operation {
 	return op
 }
 
+func (l Log) readRequest(start LogStart) logReadRequest {
+	if l.readsPrefix {
+		return logReadRequest{log: LogPrefix{l}.Prefix(), isPrefix: true, start: start}
+	}
+	return logReadRequest{log: l.name, start: start}
+}
+
+// describe names what the log's readers read, for an error.
+func (l Log) describe() string {
+	if l.readsPrefix {
+		return "the logs " + l.name
+	}
+	return "log " + l.name
+}
+
 func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
 	op, client := l.kv.read(req), l.kv.client
-	op.needsV11 = req.consumer != nil
+	op.needsV11 = req.kind() != wire.LogRead || req.start.tag == startLast
 	if op.waits = !req.waitUntil.IsZero(); op.waits {
 		op.lane = client.watches.take()
 		defer client.watches.put(op.lane)
@@ -277,7 +326,7 @@ func (l Log) read(ctx context.Context, req logReadRequest) (logPage, error) {
 		ctx, cancel = context.WithDeadline(ctx, req.waitUntil.Add(pollMax).Add(client.timeout))
 		defer cancel()
 	}
-	return do(ctx, op, decodeLogPage)
+	return do(ctx, op, req.decodePage)
 }
 
 func (l Log) producerPage(ctx context.Context, names KeyRange) (producerPage, error) {

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"iter"
 	"math"
+	"slices"
 	"time"
+
+	"holdfast.invalid/holdfast/internal/packed"
 )
 
 const (
@@ -17,15 +20,6 @@ const (
 	// positionUnresolved is the position of a reader that has not found its start yet.
 	positionUnresolved uint64 = math.MaxUint64
 )
-
-// Message is a message of a [Log].
-type Message struct {
-	Position uint64
-	// Time is when the cluster stored the message.
-	Time time.Time
-	// Value shares its memory with the other messages of its batch. Clone it to keep only a few.
-	Value []byte
-}
 
 // LogStart is a place in a log. The zero value is the beginning.
 type LogStart struct {
@@ -39,6 +33,7 @@ const (
 	startPosition
 	startTime
 	startEnd
+	startLast
 )
 
 // FromBeginning starts at the oldest retained message.
@@ -54,8 +49,24 @@ func FromTime(t time.Time) LogStart { return LogStart{startTime, uint64(max(t.Un
 // FromEnd starts after the message that is the last one while the reader is opened.
 func FromEnd() LogStart { return LogStart{tag: startEnd} }
 
-// LogReader delivers each message of a log once and in order, across failovers. It needs no Close,
-// and is not safe for concurrent use.
+// FromLast starts n messages before [FromEnd], or at the beginning if the log retains fewer.
+func FromLast(n uint64) LogStart { return LogStart{startLast, n} }
+
+// LogEnd is a place in a log before which [Log.Messages] ends. The zero value is the log's end.
+type LogEnd struct {
+	// tag is startPosition or startTime, except in the zero value.
+	tag    uint8
+	number uint64
+}
+
+// BeforePosition ends before the first message with this or a higher position.
+func BeforePosition(position uint64) LogEnd { return LogEnd(FromPosition(position)) }
+
+// BeforeTime ends before the first message that was stored in or after the millisecond of t.
+func BeforeTime(t time.Time) LogEnd { return LogEnd(FromTime(t)) }
+
+// LogReader delivers each message of a [Log] or a [LogPrefix] once and in order, across failovers.
+// It needs no Close, and is not safe for concurrent use.
 //
 // After an error, including the end of a context, the next call continues without a gap. If unread
 // messages are gone, calls fail with [ErrMessagesMissed] until [LogReader.SkipMissed].
@@ -86,16 +97,16 @@ type fetch struct {
 	page   logPage
 }
 
-// NewReader returns a reader of the log. It contacts the cluster only for [FromEnd], and then waits
-// for up to [Config.Timeout]. If that fails, the reader's first call returns the error, and a later
-// one starts at the end that the log has by then. Use [Log.OpenReader] to pass a context.
+// NewReader returns a reader of the log. It contacts the cluster only for [FromEnd] and [FromLast],
+// and then waits for up to [Config.Timeout]. If that fails, the reader's first call returns the
+// error, and a later one uses the end that the log has by then. Use [Log.OpenReader] to pass a context.
 func (l Log) NewReader(start LogStart) *LogReader {
 	r := l.newReader(start)
 	r.openFailure = r.fixEnd(context.Background())
 	return r
 }
 
-// OpenReader is like [Log.NewReader], but fails if it cannot determine the end for [FromEnd].
+// OpenReader is like [Log.NewReader], but fails if it cannot determine the end of the log.
 func (l Log) OpenReader(ctx context.Context, start LogStart) (*LogReader, error) {
 	r := l.newReader(start)
 	if err := r.fixEnd(ctx); err != nil {
@@ -104,15 +115,46 @@ func (l Log) OpenReader(ctx context.Context, start LogStart) (*LogReader, error)
 	return r, nil
 }
 
-func (l Log) newReader(start LogStart) *LogReader {
-	r := &LogReader{
-		log: l, messagesMax: readMessagesDefault, bytesMax: readBytesDefault,
-		request: logReadRequest{log: l.name, start: start},
+// Messages yields the messages from start on, and never waits for new ones. The sequence ends at the
+// earliest of ends, at the end of the log, or with an error. Without ends, it has every message that
+// was acknowledged before the iteration began.
+func (l Log) Messages(ctx context.Context, start LogStart, ends ...LogEnd) iter.Seq2[Message, error] {
+	before, untilMs := uint64(math.MaxUint64), uint64(math.MaxUint64)
+	for _, end := range ends {
+		switch end.tag {
+		case startPosition:
+			before = min(before, end.number)
+		case startTime:
+			untilMs = min(untilMs, end.number)
+		}
 	}
+	return func(yield func(Message, error) bool) {
+		r := l.newReader(start)
+		defer r.cancelFetches()
+		var message Message
+		// The test of the position avoids a read, which might report messages missed beyond the end.
+		for r.position < before || r.position == positionUnresolved {
+			if err := r.fill(ctx, false); err != nil {
+				yield(Message{}, err)
+				return
+			}
+			if len(r.page.batches) == 0 || r.page.batches[0].Position >= before || r.page.batches[0].TimeMs >= untilMs {
+				return
+			}
+			// Another read after the last page could follow a busy log forever.
+			if r.take(&message); !yield(message, nil) || r.atEnd && len(r.page.batches) == 0 {
+				return
+			}
+		}
+	}
+}
+
+func (l Log) newReader(start LogStart) *LogReader {
+	r := &LogReader{log: l, messagesMax: readMessagesDefault, bytesMax: readBytesDefault, request: l.readRequest(start)}
 	switch start.tag {
 	case startPosition:
 		r.position = start.number
-	case startTime, startEnd:
+	case startTime, startEnd, startLast:
 		r.position = positionUnresolved
 	}
 	return r
@@ -134,12 +176,13 @@ func (r *LogReader) TryNext(ctx context.Context) ([]Message, error) { return r.n
 // After a break, the reader continues behind the last yielded message.
 func (r *LogReader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
+		var message Message
 		for {
 			if err := r.fill(ctx, true); err != nil {
 				yield(Message{}, err)
 				return
 			}
-			if !yield(r.take(), nil) {
+			if r.take(&message); !yield(message, nil) {
 				return
 			}
 		}
@@ -147,26 +190,33 @@ func (r *LogReader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 }
 
 // Position returns the position from which another reader continues after the delivered messages.
-// Until a start at a time or at the end is resolved, it is [math.MaxUint64], which is no valid start.
+// Until a start that depends on a time or on the end is resolved, it is [math.MaxUint64], which is no
+// valid start.
 func (r *LogReader) Position() uint64 { return r.position }
 
-// SkipMissed continues at the oldest retained message after [ErrMessagesMissed]. Otherwise it has
-// no effect.
+// SkipMissed continues at the oldest retained message after [ErrMessagesMissed], and otherwise has
+// no effect. The reader of a [LogPrefix] continues with the retained messages from its position on.
 func (r *LogReader) SkipMissed() {
-	if r.missed {
-		r.missed, r.atEnd, r.position = false, false, 0
-		r.continueAt(0, FromBeginning())
+	if !r.missed {
+		return
+	}
+	r.cancelFetches()
+	r.missed, r.atEnd = false, false
+	if r.request.isPrefix {
+		r.request.skip = true
+	} else {
+		r.position, r.request.id, r.request.start = 0, 0, FromBeginning()
 	}
 }
 
-// fixEnd replaces a start at the end with the current position of the end.
+// fixEnd replaces a start that depends on the end of the log with its current position.
 func (r *LogReader) fixEnd(ctx context.Context) error {
-	if r.request.start.tag != startEnd {
+	if tag := r.request.start.tag; tag != startEnd && tag != startLast {
 		return nil
 	}
 	page, err := r.log.read(ctx, r.request)
 	if failure, ok := errors.AsType[*Error](err); ok {
-		failure.Message = "cannot determine the end of log " + r.log.name + ": " + failure.Message
+		failure.Message = "cannot determine the end of " + r.log.describe() + ": " + failure.Message
 		return failure
 	}
 	r.accept(page)
@@ -177,28 +227,31 @@ func (r *LogReader) next(ctx context.Context, wait bool) ([]Message, error) {
 	if err := r.fill(ctx, wait); err != nil || len(r.page.batches) == 0 {
 		return nil, err
 	}
-	// The positions of the page bound the number of its messages.
-	remaining := r.page.next - r.page.batches[0].Position
-	messages := make([]Message, 0, min(remaining, uint64(max(r.messagesMax, 1)), readMessagesDefault))
+	messages := make([]Message, 0, r.page.countUpTo(min(max(r.messagesMax, 1), readMessagesDefault)))
 	for bytes := 0; len(r.page.batches) > 0; {
-		bytes += len(r.page.batches[0].Value)
+		bytes += len(r.page.batches[0].Value) + len(r.page.batches[0].Metadata)
 		if len(messages) > 0 && (len(messages) >= r.messagesMax || bytes > r.bytesMax) {
 			break
 		}
-		messages = append(messages, r.take())
+		messages = slices.Grow(messages, 1)[:len(messages)+1]
+		r.take(&messages[len(messages)-1])
 	}
 	return messages, nil
 }
 
-// take delivers the first message of the page.
-func (r *LogReader) take() Message {
+// take delivers the first message of the page into m, which saves a copy of that large struct.
+func (r *LogReader) take(m *Message) {
 	first := &r.page.batches[0]
-	message := Message{first.Position, time.UnixMilli(int64(first.TimeMs)), first.Value}
-	r.position = message.Position + 1
+	m.Position, m.Time, m.Value, m.Log = first.Position, time.UnixMilli(int64(first.TimeMs)), first.Value, first.log
+	if first.Metadata != nil {
+		m.Key, m.Headers = packed.Unpack[Header](first.Metadata)
+	} else {
+		m.Key, m.Headers = nil, nil
+	}
+	r.position = m.Position + 1
 	if r.page.advance(); len(r.page.batches) == 0 {
 		r.position, r.page = r.page.next, logPage{}
 	}
-	return message
 }
 
 // fill reads pages until one has a message or, without wait, until the reader has caught up.
@@ -242,30 +295,29 @@ func (r *LogReader) fill(ctx context.Context, wait bool) error {
 			return nil
 		}
 	}
-	return contextError(ctx, NotDone, "the messages of log "+r.log.name)
+	return contextError(ctx, NotDone, "the messages of "+r.log.describe())
 }
 
 func (r *LogReader) accept(page logPage) {
-	r.page, r.atEnd, r.position = page, !page.more, page.next
-	if len(page.batches) > 0 {
-		r.position = page.batches[0].Position
+	r.page, r.atEnd, r.position = page, !page.more, page.position()
+	req, start := &r.request, FromPosition(page.next)
+	// A running fetch stays valid if only the token is newer.
+	if req.id != page.id || req.start != start || req.skip {
+		r.cancelFetches()
 	}
-	if r.continueAt(page.id, FromPosition(page.next)); page.more {
+	req.id, req.token, req.start, req.skip = page.id, page.token, start, false
+	if page.more {
 		r.read = r.startFetch(false)
 	}
 }
 
-// continueAt sets the next request, and cancels the fetches of a different one.
-func (r *LogReader) continueAt(id uint64, start LogStart) {
-	if id == r.request.id && start == r.request.start {
-		return
-	}
+func (r *LogReader) cancelFetches() {
 	for _, f := range [...]*fetch{r.read, r.poll} {
 		if f != nil {
 			f.cancel()
 		}
 	}
-	r.request.id, r.request.start, r.read, r.poll = id, start, nil, nil
+	r.read, r.poll = nil, nil
 }
 
 func (r *LogReader) startFetch(polls bool) *fetch {
@@ -296,8 +348,20 @@ type Consumer struct {
 // NewConsumer opens a consumer at its last commit, or at the beginning if the name is new. It does
 // not create the log.
 func (l Log) NewConsumer(ctx context.Context, name string) (*Consumer, error) {
+	return l.NewConsumerFrom(ctx, name, FromBeginning())
+}
+
+// NewConsumerFrom is like [Log.NewConsumer], but opens a consumer with a new name at start.
+func (l Log) NewConsumerFrom(ctx context.Context, name string, start LogStart) (*Consumer, error) {
 	l, c := l.withoutSession(), cursor{isConsumer: true, name: name}
-	opened, err := l.open(ctx, c)
+	position, err := l.positionOf(ctx, start)
+	if errors.Is(err, ErrMessagesMissed) {
+		// Only a new consumer has missed the messages, and position 1 makes its reads report that.
+		position = 1
+	} else if err != nil {
+		return nil, err
+	}
+	opened, err := l.open(ctx, c, position)
 	if err != nil {
 		return nil, err
 	}
@@ -311,7 +375,8 @@ func (l Log) NewConsumer(ctx context.Context, name string) (*Consumer, error) {
 // These changes therefore take effect exactly once for each message.
 //
 // A failed commit ends the consumer, whose later calls return the same error. Open a new one, which
-// continues after the last commit that has taken effect.
+// continues after the last commit that has taken effect. The exception is an [AtPosition] beyond the
+// consumer's position, which fails with [ErrBadRequest] and leaves the consumer usable.
 func (c *Consumer) Commit(ctx context.Context, options ...CommitOption) error {
 	if c.ended != nil {
 		return c.ended
@@ -320,6 +385,12 @@ func (c *Consumer) Commit(ctx context.Context, options ...CommitOption) error {
 	req := logWriteRequest{logOps: []logOp{advance}}
 	for _, option := range options {
 		option(&req)
+	}
+	if at := req.position; at != nil {
+		if *at > c.position {
+			return notDone(ErrBadRequest, "cannot commit position %d, because the consumer has only reached position %d", *at, c.position)
+		}
+		req.logOps[0].number = *at
 	}
 	c.commits++
 	_, c.ended = c.log.write(ctx, req)

@@ -2,10 +2,13 @@ package holdfast
 
 import (
 	"context"
+	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
+	"holdfast.invalid/holdfast/internal/packed"
 	"holdfast.invalid/holdfast/internal/wire"
 )
 
@@ -37,6 +40,19 @@ func TestReaderReportsThatItCouldNotDetermineTheEnd(t *testing.T) {
 	})
 }
 
+// countPolls returns the number of long polls that an idle reader sends for some short calls.
+func countPolls(t *testing.T, n *fakeNode, reader *LogReader, kind wire.Kind) int {
+	const calls = 10
+	for range calls {
+		must(reader.TryNext(t.Context()))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		_, err := reader.Next(ctx)
+		cancel()
+		wantError(t, err, context.DeadlineExceeded, NotDone)
+	}
+	return n.count(kind) - calls
+}
+
 // A node keeps an abandoned long poll for 30 s, so each short call must not leave another one.
 func TestShortCallsShareOneLongPoll(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
@@ -45,19 +61,122 @@ func TestShortCallsShareOneLongPoll(t *testing.T) {
 				r.emptyPage(t)
 			}
 		})
-		const calls = 10
-		reader := n.client.Log("log").NewReader(FromBeginning())
-		for range calls {
-			must(reader.TryNext(t.Context()))
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_, err := reader.Next(ctx)
-			cancel()
-			wantError(t, err, context.DeadlineExceeded, NotDone)
-		}
-		if polls := n.count(wire.LogRead) - calls; polls != 1 {
+		if polls := countPolls(t, n, n.client.Log("log").NewReader(FromBeginning()), wire.LogRead); polls != 1 {
 			t.Errorf("the reader has sent %d long polls", polls)
 		}
 	})
+}
+
+// prefixRead has the fields of a request for a prefix that change from page to page.
+type prefixRead struct {
+	position   uint64
+	wait, skip bool
+	token      string
+}
+
+func (r fakeRequest) prefixRead() (read prefixRead) {
+	var d wire.Decoder
+	d.Reset(r.Kind, r.body)
+	if d.Text(); d.Uint8() == startPosition {
+		read.position = d.Uint64()
+	}
+	read.wait, read.skip, read.token = d.Bool(), d.Bool(), d.Text()
+	return read
+}
+
+// prefixPage returns a handler whose page has a batch of two messages at each of the positions.
+func prefixPage(start, next uint64, more bool, token string, positions ...uint64) func(fakeRequest) {
+	return func(r fakeRequest) {
+		r.send(wire.LogPrefixPage, func(e *wire.Encoder) {
+			e.Uint64(start)
+			e.Uint64(next)
+			e.Bool(more)
+			e.String(token)
+			e.Len(len(positions))
+			for _, position := range positions {
+				e.String(fmt.Sprint("log-", position))
+				e.Uint64(position)
+				e.Uint64(0)
+				e.Bytes(packValues([][]byte{nil, nil}))
+			}
+		})
+	}
+}
+
+func TestPrefixReaderKeepsItsPositionAndTokenWhenItSkips(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		var reads []prefixRead
+		missed := refuseWith(ErrMessagesMissed, 0)
+		reply := inTurn(
+			prefixPage(1, 5, true, "a"), prefixPage(7, 10, false, "b", 6, 7, 9),
+			missed, missed, refuseWith(ErrPermissionDenied, 0), prefixPage(10, 10, false, "c"),
+		)
+		n.handle(wire.LogPrefixRead, func(r fakeRequest) { reads = append(reads, r.prefixRead()); reply(r) })
+		ctx, reader := t.Context(), n.client.LogPrefix("log-").NewReader(FromBeginning())
+		var got []string
+		for _, m := range must(reader.TryNext(ctx)) {
+			got = append(got, fmt.Sprint(m.Position, " ", m.Log))
+		}
+		if want := []string{"7 log-7", "8 log-9", "9 log-9"}; !slices.Equal(got, want) {
+			t.Errorf("got %q; want %q", got, want)
+		}
+		for i, code := range []Code{ErrMessagesMissed, ErrMessagesMissed, ErrPermissionDenied} {
+			if i == 2 {
+				reader.SkipMissed()
+			}
+			_, err := reader.TryNext(ctx)
+			if wantError(t, err, code, NotDone); reader.Position() != 10 {
+				t.Errorf("the position is %d", reader.Position())
+			}
+		}
+		must(reader.TryNext(ctx))
+		must(reader.TryNext(ctx))
+		stuck, skipping := prefixRead{position: 10, token: "b"}, prefixRead{position: 10, skip: true, token: "b"}
+		want := []prefixRead{{}, {position: 5, token: "a"}, stuck, stuck, skipping, skipping, {position: 10, token: "c"}}
+		if !slices.Equal(reads, want) {
+			t.Errorf("got %v; want %v", reads, want)
+		}
+	})
+}
+
+func TestNewTokenDoesNotAbandonALongPoll(t *testing.T) {
+	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+		n.handle(wire.LogPrefixRead, func(r fakeRequest) {
+			if read := r.prefixRead(); !read.wait {
+				prefixPage(1, 1, false, read.token+"x")(r)
+			}
+		})
+		if polls := countPolls(t, n, n.client.LogPrefix("").NewReader(FromBeginning()), wire.LogPrefixRead); polls != 1 {
+			t.Errorf("the reader has sent %d long polls", polls)
+		}
+	})
+}
+
+func TestBoundedReadMakesNoRequestBeyondItsEnd(t *testing.T) {
+	for end, want := range map[LogEnd]int{{}: 2, BeforePosition(2): 1, BeforePosition(0): 0} {
+		withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
+			n.handle(wire.LogPrefixRead, prefixPage(1, 3, false, "", 2))
+			count := 0
+			for message, err := range n.client.LogPrefix("").Messages(t.Context(), FromBeginning(), end) {
+				if count++; must(message, err).Position != uint64(count) {
+					t.Fatalf("message %d has the position %d", count, message.Position)
+				}
+			}
+			if requests := n.count(wire.LogPrefixRead); count != want || requests != min(want, 1) {
+				t.Errorf("%v: got %d messages with %d requests", end, count, requests)
+			}
+		})
+	}
+}
+
+func TestPlainMessagesAreDeliveredWithoutAllocations(t *testing.T) {
+	const runs = 100
+	batch := must(packed.Open(packValues(make([][]byte, 2*runs)), 2*runs, 0))
+	reader := LogReader{page: logPage{batches: []pageBatch{{batch, "log"}}}}
+	var message Message
+	if allocations := testing.AllocsPerRun(runs, func() { reader.take(&message) }); allocations != 0 {
+		t.Errorf("a message takes %v allocations", allocations)
+	}
 }
 
 func TestCallsOfVersion11AreNotSentToAnOlderNode(t *testing.T) {
@@ -69,6 +188,11 @@ func TestCallsOfVersion11AreNotSentToAnOlderNode(t *testing.T) {
 			errorOf(log.NewConsumer(ctx, "billing")),
 			errorOf(log.NewProducer(ctx, ProducerOptions{Name: "shop"})),
 			errorOf(log.Producers(ctx)),
+			errorOf(log.NewConsumerFrom(ctx, "billing", FromEnd())),
+			errorOf(log.OpenReader(ctx, FromLast(1))),
+			errorOf(log.AppendMessages(ctx, []Message{{Key: []byte{}}})),
+			errorOf(n.client.LogPrefix("").OpenReader(ctx, FromEnd())),
+			errorOf(n.client.Txn(ctx, If().Else(OpLogAppend("log", nil)))),
 			log.Retain(ctx, Retention{Bytes: 1}),
 			errorOf(log.AppendWith(ctx, [][]byte{nil}, WithOps(Require(counter)))),
 			errorOf(n.client.Txn(ctx, If().Else(If(counter)))),

@@ -3,8 +3,10 @@ package holdfast
 // This file has the encodings of the requests and replies for logs.
 
 import (
+	"cmp"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"holdfast.invalid/holdfast/internal/packed"
@@ -23,6 +25,7 @@ const (
 	logDelete
 	logSaveFingerprint = 12
 	logLimit           = 13
+	logOpenAt          = 14
 )
 
 // A cursor is the record of a producer or a consumer in a log. Each open starts a new epoch.
@@ -40,7 +43,8 @@ type logOp struct {
 	cursor cursor
 	// sequence counts the earlier advances of the cursor's epoch.
 	sequence uint64
-	// number is the progress of an advance or a fingerprint, or the position of a move or a trim.
+	// number is the progress of an advance or a fingerprint, or the position of an open, a move or
+	// a trim.
 	number    uint64
 	checksum  uint32
 	batch     []byte
@@ -57,15 +61,12 @@ func (o *logOp) encode(e *wire.Encoder) {
 	}
 	switch o.tag {
 	case logAppend:
-		if e.Bool(o.last != nil); o.last != nil {
-			e.Uint64(*o.last)
-		}
-		e.Bytes(o.batch)
+		o.encodeAppend(e)
 	case logAdvance:
 		e.Uint64(o.cursor.epoch)
 		e.Uint64(o.sequence)
 		e.Uint64(o.number)
-	case logMove:
+	case logMove, logOpenAt:
 		e.String(o.cursor.name)
 		e.Uint64(o.number)
 	case logForget:
@@ -90,11 +91,25 @@ func (o *logOp) encode(e *wire.Encoder) {
 	}
 }
 
+// encodeAppend writes the fields that an append has in a write of logs and in a transaction.
+func (o *logOp) encodeAppend(e *wire.Encoder) {
+	if e.Bool(o.last != nil); o.last != nil {
+		e.Uint64(*o.last)
+	}
+	e.Bytes(o.batch)
+}
+
 // needsV11 reports whether the operation requires protocol version 11.
 func (o logOp) needsV11() bool {
-	// An open fences its predecessor, so it must fail if the consumer's reads or the named
-	// producer's batches would.
-	return o.tag == logSaveFingerprint || o.tag == logLimit || o.tag == logOpen && o.cursor.name != ""
+	switch o.tag {
+	case logAppend:
+		return packed.HasMetadata(o.batch)
+	case logOpen:
+		// An open fences its predecessor, so it must fail if the consumer's reads or the named
+		// producer's batches would.
+		return o.cursor.name != ""
+	}
+	return o.tag >= logSaveFingerprint
 }
 
 // limits returns the age in milliseconds and the bytes of a change: nil keeps a limit, and 0 removes it.
@@ -117,6 +132,27 @@ func (r Retention) limits() [2]*uint64 {
 type logWriteRequest struct {
 	ops    []Op
 	logOps []logOp
+	// position is that of AtPosition, which the commit copies into its advance.
+	position *uint64
+	// invalid is why one of the appends must not be sent.
+	invalid error
+}
+
+func (r *logWriteRequest) add(op LogAppendOp) {
+	r.logOps, r.invalid = append(r.logOps, op.op), cmp.Or(r.invalid, op.check())
+}
+
+// moveAppends turns the appends among ops into log operations, as the protocol requires.
+func (r *logWriteRequest) moveAppends() {
+	var others []Op
+	for _, op := range r.ops {
+		if logAppend, ok := op.(LogAppendOp); ok {
+			r.add(logAppend)
+		} else {
+			others = append(others, op)
+		}
+	}
+	r.ops = others
 }
 
 func (logWriteRequest) kind() wire.Kind { return wire.LogWrite }
@@ -134,16 +170,23 @@ func (r logWriteRequest) isRepeatable() bool {
 	switch first := &r.logOps[0]; first.tag {
 	case logAdvance:
 		return true
-	case logOpen, logTrim:
+	case logOpen, logOpenAt, logTrim:
 		return len(r.ops) == 0 && len(r.logOps) == 1
 	}
 	return false
 }
 
+// logReadRequest reads a page of one log, or of all logs under a prefix.
 type logReadRequest struct {
-	log   string
+	// log is a name or a prefix.
+	log      string
+	isPrefix bool
+	// id, for a log, and token, for a prefix, are those of the page that ended at start.
 	id    uint64
+	token []byte
 	start LogStart
+	// skip makes the read of a prefix ignore missed messages.
+	skip bool
 	// waitUntil is zero unless the request is a long poll. An attempt after that time does not
 	// wait, so that a retry cannot outlast the call's deadline on a healthy node.
 	waitUntil time.Time
@@ -152,19 +195,28 @@ type logReadRequest struct {
 }
 
 func (r logReadRequest) kind() wire.Kind {
-	if r.consumer != nil {
+	switch {
+	case r.isPrefix:
+		return wire.LogPrefixRead
+	case r.consumer != nil:
 		return wire.LogConsume
 	}
 	return wire.LogRead
 }
 
 func (r logReadRequest) encode(e *wire.Encoder) {
-	e.String(r.log)
-	e.Uint64(r.id)
-	if e.Uint8(r.start.tag); r.start.tag == startPosition || r.start.tag == startTime {
+	if e.String(r.log); !r.isPrefix {
+		e.Uint64(r.id)
+	}
+	if e.Uint8(r.start.tag); r.start.tag != startBeginning && r.start.tag != startEnd {
 		e.Uint64(r.start.number)
 	}
 	e.Bool(time.Now().Before(r.waitUntil))
+	if r.isPrefix {
+		e.Bool(r.skip)
+		e.Bytes(r.token)
+		e.Bool(r.consumer != nil)
+	}
 	if r.consumer != nil {
 		e.String(r.consumer.name)
 		e.Uint64(r.consumer.epoch)
@@ -203,27 +255,62 @@ func decodeLogWritten(d *wire.Decoder) logWritten {
 
 type logPage struct {
 	id, start, next uint64
+	token           []byte
 	more            bool
-	// batches has a cursor at the first unread message of each batch that has one.
-	batches []packed.Cursor
+	// batches has the batches with unread messages.
+	batches []pageBatch
 }
 
-func decodeLogPage(d *wire.Decoder) logPage {
+// A pageBatch is a cursor at the first unread message of a batch.
+type pageBatch struct {
+	packed.Cursor
+	log string
+}
+
+// decodePage decodes the reply to the request.
+func (r logReadRequest) decodePage(d *wire.Decoder) logPage {
 	const batchBytesMin = 2*8 + 4
-	d.Expect(wire.LogPage)
-	page := logPage{id: d.Uint64(), start: d.Uint64(), next: d.Uint64(), more: d.Bool()}
-	page.batches = decodeList(d, batchBytesMin, func(d *wire.Decoder) packed.Cursor {
+	var page logPage
+	if r.isPrefix {
+		d.Expect(wire.LogPrefixPage)
+		page = logPage{start: d.Uint64(), next: d.Uint64(), more: d.Bool(), token: d.Bytes()}
+	} else {
+		d.Expect(wire.LogPage)
+		page = logPage{id: d.Uint64(), start: d.Uint64(), next: d.Uint64(), more: d.Bool()}
+	}
+	batches := decodeList(d, batchBytesMin, func(d *wire.Decoder) pageBatch {
+		log := r.log
+		if r.isPrefix {
+			log = d.Text()
+		}
 		position, timeMs := d.Uint64(), d.Uint64()
 		batch, err := packed.Open(d.Bytes(), position, timeMs)
 		if err != nil {
 			d.Fail(err)
 		}
-		return batch
+		for batch.Position < page.start && batch.Next() {
+		}
+		return pageBatch{batch, log}
 	})
-	for len(page.batches) > 0 && page.batches[0].Position < page.start {
-		page.advance()
-	}
+	page.batches = slices.DeleteFunc(batches, func(b pageBatch) bool { return b.Position < page.start })
 	return page
+}
+
+// position returns where a reader continues that has delivered no message of the page.
+func (p *logPage) position() uint64 {
+	if len(p.batches) > 0 {
+		return p.batches[0].Position
+	}
+	return p.next
+}
+
+// countUpTo returns the number of unread messages, or messagesMax if there are more.
+func (p *logPage) countUpTo(messagesMax int) int {
+	count := 0
+	for i := 0; i < len(p.batches) && count < messagesMax; i++ {
+		count += p.batches[i].Remaining()
+	}
+	return min(count, messagesMax)
 }
 
 // advance drops the first unread message.
@@ -251,15 +338,24 @@ func decodeLogList(d *wire.Decoder) logList {
 }
 
 func decodeLogStatus(d *wire.Decoder) LogStatus {
-	const consumerBytesMin, ageMsMax = 4 + 2*8, uint64(math.MaxInt64 / time.Millisecond)
+	const consumerBytesMin = 4 + 2*8
 	return LogStatus{
 		Name: d.Text(), First: d.Uint64(), Last: d.Uint64(), Messages: d.Uint64(), Bytes: d.Uint64(),
-		Retention: Retention{Age: time.Duration(min(d.Uint64(), ageMsMax)) * time.Millisecond, Bytes: d.Uint64()},
+		Retention: Retention{Age: decodeMillis(d), Bytes: d.Uint64()},
 		Restoring: d.Bool(), Producers: d.Uint64(),
 		Consumers: decodeList(d, consumerBytesMin, func(d *wire.Decoder) ConsumerStatus {
-			return ConsumerStatus{Name: d.Text(), Position: d.Uint64(), Lag: d.Uint64(), Missed: d.Kind() == wire.LogDescriptions && d.Bool()}
+			consumer := ConsumerStatus{Name: d.Text(), Position: d.Uint64(), Lag: d.Uint64()}
+			if d.Kind() == wire.LogDescriptions {
+				consumer.Missed, consumer.LagTime = d.Bool(), decodeMillis(d)
+			}
+			return consumer
 		}),
 	}
+}
+
+func decodeMillis(d *wire.Decoder) time.Duration {
+	const millisMax = uint64(math.MaxInt64 / time.Millisecond)
+	return time.Duration(min(d.Uint64(), millisMax)) * time.Millisecond
 }
 
 type producerPage struct {

@@ -17,10 +17,10 @@ type Op interface {
 
 // traits summarize operations, including nested ones.
 type traits struct {
-	writes, reads, numbered, sequential bool
+	writes, reads, numbered, sequential, appends bool
 	// invalid is why an operation must not be sent.
 	invalid error
-	// needsV11 is set if protocol version 10 lacks one of the conditions.
+	// needsV11 is set if protocol version 10 lacks one of the operations or conditions.
 	needsV11 bool
 	// depth is the nesting of branches.
 	depth int
@@ -39,7 +39,7 @@ func traitsOf(ops []Op) (all traits) {
 func (t traits) and(u traits) traits {
 	return traits{
 		writes: t.writes || u.writes, reads: t.reads || u.reads, numbered: t.numbered || u.numbered,
-		sequential: t.sequential || u.sequential, invalid: cmp.Or(t.invalid, u.invalid),
+		sequential: t.sequential || u.sequential, appends: t.appends || u.appends, invalid: cmp.Or(t.invalid, u.invalid),
 		needsV11: t.needsV11 || u.needsV11, depth: max(t.depth, u.depth),
 	}
 }
@@ -64,9 +64,10 @@ const (
 	opRead
 	opPutSequential
 	opAdvance
+	opLogAppend
 )
 
-// leaf is any operation but a branch.
+// leaf is any operation on keys but a branch.
 type leaf struct {
 	tag    uint8
 	fields func(e *wire.Encoder)
@@ -154,6 +155,51 @@ func OpRange(keys KeyRange, options ...RangeOption) Op {
 // error is [ErrConditionFailed], or [ErrNotHolder] for a condition on a lock.
 func Require(condition Cond) Op {
 	return leaf{tag: opRequire, fields: condition.encode, needsV11: condition.needsV11()}
+}
+
+// LogAppendOp is an [Op] that appends messages to a log.
+type LogAppendOp struct {
+	op logOp
+	// invalid is as in traits.
+	invalid error
+}
+
+// OpLogAppend appends one or more messages to a log, at consecutive positions, and copies them at
+// once. Its result has the positions First and Last. Its transaction can have at most 16 of [If],
+// and neither [OpPutNumbered] nor [OpPutSequential].
+func OpLogAppend(log string, messages ...[]byte) LogAppendOp {
+	return LogAppendOp{op: logOp{log: log, tag: logAppend, batch: packValues(messages)}}
+}
+
+// OpLogAppendMessages is like [OpLogAppend], for messages with keys and headers.
+func OpLogAppendMessages(log string, messages ...Message) LogAppendOp {
+	batch, invalid := packMessages(messages)
+	return LogAppendOp{logOp{log: log, tag: logAppend, batch: batch}, invalid}
+}
+
+// After returns the operation with the condition of [ExpectLast]: it aborts the transaction with
+// [ErrConditionFailed] unless the log's last message has this position.
+func (a LogAppendOp) After(last uint64) LogAppendOp {
+	a.op.last = &last
+	return a
+}
+
+func (a LogAppendOp) traits() traits {
+	return traits{writes: true, appends: true, needsV11: true, invalid: a.check()}
+}
+
+// check returns why the operation, which may be the zero value, must not be sent.
+func (a LogAppendOp) check() error {
+	if a.invalid == nil && a.op.batch == nil {
+		return notDone(ErrBadRequest, "an append needs at least one message")
+	}
+	return a.invalid
+}
+
+func (a LogAppendOp) encode(e *wire.Encoder) {
+	e.Uint8(opLogAppend)
+	e.String(a.op.log)
+	a.op.encodeAppend(e)
 }
 
 // Branch is an [Op] that runs one of two lists of operations.

@@ -124,7 +124,7 @@ func (l Log) NewProducer(ctx context.Context, options ProducerOptions) (*Produce
 		return nil, notDone(ErrBadRequest, "the producer's linger time %v is negative", options.Linger)
 	}
 	p := &Producer{log: l.withoutSession(), name: options.Name, linger: options.Linger, timeout: cmp.Or(options.Timeout, producerTimeoutDefault)}
-	opened, err := p.log.open(ctx, cursor{name: options.Name})
+	opened, err := p.log.open(ctx, cursor{name: options.Name}, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,8 @@ func newProducerEpoch(name string, opened logWritten) *producerEpoch {
 	return e
 }
 
-// MessageBytesMax returns the size of the largest message that [Producer.Send] accepts.
+// MessageBytesMax returns the size of the largest message that [Producer.Send] accepts. A key and
+// headers count toward it, with a few bytes for their lengths.
 func (p *Producer) MessageBytesMax() int { return p.messageBytesMax }
 
 // Send copies a message into a batch, and returns without waiting for the cluster. It waits only
@@ -157,15 +158,33 @@ func (p *Producer) MessageBytesMax() int { return p.messageBytesMax }
 // After an error, the message is not sent. The end of ctx and [ErrTooLarge] for an oversized message
 // leave the producer usable. Neither affects the messages that Send has accepted.
 func (p *Producer) Send(ctx context.Context, message []byte) (Receipt, error) {
-	if len(message) > p.messageBytesMax {
-		return Receipt{}, notDone(ErrTooLarge, "the message has %d bytes; the limit is %d", len(message), p.messageBytesMax)
+	return p.send(ctx, message, nil)
+}
+
+// SendMessage is like [Producer.Send], for a message with a key and headers. An invalid header fails
+// with [ErrBadRequest], and leaves the producer usable.
+func (p *Producer) SendMessage(ctx context.Context, message Message) (Receipt, error) {
+	if err := checkHeaders(message.Headers); err != nil {
+		return Receipt{}, err
+	}
+	return p.send(ctx, message.Value, &message)
+}
+
+// send takes the key and the headers from metadata, unless that is nil.
+func (p *Producer) send(ctx context.Context, value []byte, metadata *Message) (Receipt, error) {
+	size := len(value)
+	if metadata != nil {
+		size += packed.MetadataBytes(metadata.Key, metadata.Headers)
+	}
+	if size > p.messageBytesMax {
+		return Receipt{}, notDone(ErrTooLarge, "the message has %d bytes; the limit is %d", size, p.messageBytesMax)
 	}
 	if ctx.Err() != nil {
 		return Receipt{}, contextError(ctx, NotDone, "room in the producer")
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for p.open == nil || p.open.builder.Bytes()+len(message)+packed.OverheadBytes > p.batchBytes {
+	for p.open == nil || p.open.builder.Bytes()+size+packed.OverheadBytes > p.batchBytes {
 		if opened, err := p.openBatch(ctx); err != nil {
 			return Receipt{}, err
 		} else if opened {
@@ -173,7 +192,12 @@ func (p *Producer) Send(ctx context.Context, message []byte) (Receipt, error) {
 		}
 	}
 	receipt := Receipt{p.open, p.open.builder.Count()}
-	if p.open.builder.Add(message); len(p.sealed) == 0 {
+	if metadata == nil {
+		p.open.builder.Add(value)
+	} else {
+		p.open.builder.AddWith(metadata.Key, metadata.Headers, value)
+	}
+	if len(p.sealed) == 0 {
 		p.sealAfterLinger()
 	}
 	return receipt, nil
@@ -275,7 +299,7 @@ func (p *Producer) deliver(ctx context.Context, b *producerBatch, op operation) 
 func (p *Producer) reopen(deadline time.Time) {
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
-	opened, err := p.log.open(ctx, cursor{}, shortage...)
+	opened, err := p.log.open(ctx, cursor{}, 0, shortage...)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if failure, ok := errors.AsType[*Error](err); ok {
@@ -379,7 +403,7 @@ func (p *Producer) dispatch() {
 			f.checksum = crc32.Update(f.checksum, crc32.IEEETable, b.builder.Messages())
 			logOps = append(logOps, logOp{log: p.log.name, tag: logSaveFingerprint, cursor: e.cursor, number: e.progress, checksum: f.checksum})
 		}
-		op := p.log.writeOperation(logWriteRequest{p.requirements, logOps})
+		op := p.log.writeOperation(logWriteRequest{ops: p.requirements, logOps: logOps})
 		op.turn, op.outlasts = newTurn(e.lastTurn), shortage
 		e.sequence, e.lastTurn = e.sequence+1, op.turn
 		go p.deliver(e.ctx, b, op)

@@ -1,13 +1,14 @@
 package holdfast
 
 // This file lets a named producer recognize its input. With each batch, the producer stores the
-// CRC-32 of all messages under its name, each as its varint length followed by its bytes.
+// CRC-32 of all messages under its name, each encoded as in a batch.
 
 import (
 	"context"
-	"encoding/binary"
 	"hash/crc32"
 	"iter"
+
+	"holdfast.invalid/holdfast/internal/packed"
 )
 
 // A fingerprint identifies the messages that a named producer has stored.
@@ -27,30 +28,41 @@ func (p *Producer) ResumedCount() uint64 { return p.resumedCount }
 //
 // Clients before 0.2.0 stored no checksum. After such a client, Resume checks only the count.
 func (p *Producer) Resume(input iter.Seq[[]byte]) (rest iter.Seq[[]byte], err error) {
+	return p.resume(input, func(value []byte) Message { return Message{Value: value} })
+}
+
+// ResumeMessages is like [Producer.Resume], for messages with keys and headers, which it checks too.
+func (p *Producer) ResumeMessages(input iter.Seq[Message]) (rest iter.Seq[Message], err error) {
+	return p.resume(input, func(message Message) Message { return message })
+}
+
+func (p *Producer) resume[M any](input iter.Seq[M], asMessage func(M) Message) (iter.Seq[M], error) {
 	next, stop := iter.Pull(input)
-	if err := p.skipStored(next); err != nil {
+	if err := p.skipStored(next, asMessage); err != nil {
 		stop()
 		return nil, err
 	}
-	return func(yield func([]byte) bool) {
+	return func(yield func(M) bool) {
 		defer stop()
 		for message, ok := next(); ok && yield(message); message, ok = next() {
 		}
 	}, nil
 }
 
-func (p *Producer) skipStored(next func() ([]byte, bool)) error {
+func (p *Producer) skipStored[M any](next func() (M, bool), asMessage func(M) Message) error {
 	const advice = "resume with the same input, or use another producer name for a new one"
 	var checksum uint32
-	length := make([]byte, 0, binary.MaxVarintLen64)
+	var preamble []byte
 	for skipped := range p.resumedCount {
 		message, ok := next()
 		if !ok {
 			return notDone(ErrConditionFailed, "producer %q has stored %d messages in log %q, but the input has only %d; %s",
 				p.name, p.resumedCount, p.log.name, skipped, advice)
 		}
-		checksum = crc32.Update(checksum, crc32.IEEETable, binary.AppendUvarint(length, uint64(len(message))))
-		checksum = crc32.Update(checksum, crc32.IEEETable, message)
+		m := asMessage(message)
+		preamble = packed.AppendPreamble(preamble[:0], m.Key, m.Headers, len(m.Value))
+		checksum = crc32.Update(checksum, crc32.IEEETable, preamble)
+		checksum = crc32.Update(checksum, crc32.IEEETable, m.Value)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -307,6 +307,8 @@ func decodeResults(d *wire.Decoder, depth int, budget *int) []OpResult {
 			r.More, r.Items = d.Bool(), decodeItems(d)
 		case resultKey:
 			r.Key = d.Text()
+		case resultAppended:
+			r.First, r.Last = d.Uint64(), d.Uint64()
 		default:
 			d.Fail(fmt.Errorf("a result has the unknown tag %d", r.tag))
 		}
@@ -322,6 +324,7 @@ const (
 	resultSum
 	resultItems
 	resultKey
+	resultAppended
 )
 
 type sessionOpened struct {

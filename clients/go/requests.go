@@ -11,8 +11,8 @@ import (
 )
 
 // The protocol versions that the client offers. It needs both while a cluster is upgraded from
-// release 0.1.6. Version 11 adds counter conditions, fenced reads, fingerprints and single retention
-// limits.
+// release 0.1.6. Version 11 adds counter conditions, fenced reads, fingerprints, single retention
+// limits, keys and headers of messages, appends in transactions, and reads of a prefix of logs.
 const versionMin, versionMax = 10, 11
 
 // A request is a message to a node.

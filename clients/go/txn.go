@@ -24,6 +24,8 @@ type OpResult struct {
 	Items   []Item
 	More    bool
 	Key     string
+	// First and Last are the positions of the appended messages.
+	First, Last uint64
 
 	tag uint8
 }
@@ -37,6 +39,8 @@ func (kv KV) Txn(ctx context.Context, ops ...Op) (TxnResult, error) {
 		return TxnResult{}, all.invalid
 	case all.numbered && (all.sequential || all.depth > 0):
 		return TxnResult{}, notDone(ErrBadRequest, "OpPutNumbered cannot be combined with If or OpPutSequential; use Require")
+	case all.appends && (all.numbered || all.sequential):
+		return TxnResult{}, notDone(ErrBadRequest, "OpLogAppend cannot be combined with OpPutNumbered or OpPutSequential")
 	case all.depth > txnDepthMax:
 		return TxnResult{}, notDone(ErrTooLarge, "the transaction nests %d branches; the limit is %d", all.depth, txnDepthMax)
 	}
@@ -76,6 +80,10 @@ func resultsMatch(ops []Op, results []OpResult) bool {
 			}
 		case numberedOp:
 			if result.tag != resultKey {
+				return false
+			}
+		case LogAppendOp:
+			if result.tag != resultAppended {
 				return false
 			}
 		case Branch:

@@ -135,6 +135,9 @@ func onDraft(ctx context.Context, draft *holdfast.Draft, r request) (any, error)
 	case "delete":
 		draft.Delete(r.Key)
 		return nil, nil
+	case "log_append":
+		draft.LogAppend(r.logAppend())
+		return nil, nil
 	case "commit":
 		return draft.Commit(ctx)
 	}

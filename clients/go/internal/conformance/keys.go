@@ -47,6 +47,8 @@ func (d *driver) onKV(ctx context.Context, kv holdfast.KV, r request) (any, erro
 		return nil, d.keep(r, kv.NewDraft(), nil)
 	case "log":
 		return nil, d.keep(r, kv.Log(r.Name), nil)
+	case "log_prefix":
+		return nil, d.keep(r, kv.LogPrefix(*r.Prefix), nil)
 	case "logs":
 		logs, err := kv.Logs(ctx, r.keyRange())
 		names := []string{}
@@ -154,6 +156,8 @@ func (r request) op() holdfast.Op {
 		return holdfast.OpDelete(r.keyRange())
 	case "range":
 		return holdfast.OpRange(r.keyRange())
+	case "log_append":
+		return r.logAppend()
 	}
 	return nil
 }
@@ -170,6 +174,8 @@ func results(requests []request, done []holdfast.OpResult) []any {
 			all[i] = map[string]any{"held": result.Held, "results": results(taken, result.Results)}
 		case "add":
 			all[i] = result.Sum
+		case "log_append":
+			all[i] = map[string]any{"first": result.First, "last": result.Last}
 		case "delete":
 			all[i] = result.Deleted
 		case "range":

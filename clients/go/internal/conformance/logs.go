@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -29,6 +30,9 @@ func (s *start) UnmarshalJSON(data []byte) (err error) {
 		var at map[string]int64
 		err = json.Unmarshal(data, &at)
 		s.LogStart = holdfast.FromTime(time.UnixMilli(at["time_ms"]))
+		if count, ok := at["last"]; ok {
+			s.LogStart = holdfast.FromLast(uint64(count))
+		}
 	default:
 		var position uint64
 		err = json.Unmarshal(data, &position)
@@ -44,12 +48,22 @@ func (d *driver) onLog(ctx context.Context, log holdfast.Log, r request) (any, e
 		if r.After != nil {
 			options = append(options, holdfast.ExpectLast(*r.After))
 		}
-		return log.AppendWith(ctx, messagesOf(r.Values), options...)
+		if plain, ok := r.Values.plain(); ok {
+			return log.AppendWith(ctx, plain, options...)
+		}
+		return log.AppendMessages(ctx, r.Values.messages(), options...)
+	case "copy":
+		source, _ := d.handles.Load(r.Source)
+		messages, err := source.(*holdfast.LogReader).TryNext(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return log.AppendMessages(ctx, messages)
 	case "status":
 		status, err := log.Status(ctx)
 		return statusFields(status), err
 	case "trim":
-		return nil, log.Trim(ctx, r.Before)
+		return nil, log.Trim(ctx, *r.Before)
 	case "retain":
 		var retention holdfast.Retention
 		if r.AgeMs != nil {
@@ -68,10 +82,6 @@ func (d *driver) onLog(ctx context.Context, log holdfast.Log, r request) (any, e
 		return all, err
 	case "delete":
 		return nil, log.Delete(ctx)
-	case "move_consumer":
-		return nil, log.MoveConsumer(ctx, r.Name, r.To.LogStart)
-	case "forget_consumer":
-		return nil, log.ForgetConsumer(ctx, r.Name)
 	case "forget_producer":
 		return nil, log.ForgetProducer(ctx, r.Name)
 	case "producer":
@@ -84,12 +94,39 @@ func (d *driver) onLog(ctx context.Context, log holdfast.Log, r request) (any, e
 			return nil, err
 		}
 		return opened.ResumedCount(), d.keep(r, &producer{Producer: opened}, nil)
+	}
+	return d.onSource(ctx, log, r)
+}
+
+// A source is a log or a prefix.
+type source interface {
+	NewReader(holdfast.LogStart) *holdfast.LogReader
+	Messages(context.Context, holdfast.LogStart, ...holdfast.LogEnd) iter.Seq2[holdfast.Message, error]
+	NewConsumerFrom(context.Context, string, holdfast.LogStart) (*holdfast.Consumer, error)
+	MoveConsumer(context.Context, string, holdfast.LogStart) error
+	ForgetConsumer(context.Context, string) error
+}
+
+func (d *driver) onSource(ctx context.Context, log source, r request) (any, error) {
+	switch r.Do {
+	case "move_consumer":
+		return nil, log.MoveConsumer(ctx, r.Name, r.To.LogStart)
+	case "forget_consumer":
+		return nil, log.ForgetConsumer(ctx, r.Name)
+	case "messages":
+		var end holdfast.LogEnd
+		if r.Before != nil {
+			end = holdfast.BeforePosition(*r.Before)
+		} else if r.UntilMs != nil {
+			end = holdfast.BeforeTime(time.UnixMilli(*r.UntilMs))
+		}
+		return messageFields(collect(log.Messages(ctx, r.From.LogStart, end)))
 	case "reader":
 		reader := log.NewReader(r.From.LogStart)
 		r.setLimits(reader)
 		return nil, d.keep(r, reader, nil)
 	case "consumer":
-		consumer, err := log.NewConsumer(ctx, r.Name)
+		consumer, err := log.NewConsumerFrom(ctx, r.Name, r.From.LogStart)
 		if err == nil {
 			r.setLimits(&consumer.LogReader)
 		}
@@ -111,7 +148,7 @@ func (p *producer) execute(ctx context.Context, r request) (any, error) {
 	switch r.Do {
 	case "send":
 		for _, value := range r.Values {
-			receipt, err := p.Send(ctx, []byte(value))
+			receipt, err := value.send(ctx, p.Producer)
 			if err != nil {
 				return nil, err
 			}
@@ -121,7 +158,7 @@ func (p *producer) execute(ctx context.Context, r request) (any, error) {
 	case "offer":
 		for accepted, value := range r.Values {
 			limited, cancel := context.WithTimeout(ctx, r.Wait.duration())
-			receipt, err := p.Send(limited, []byte(value))
+			receipt, err := value.send(limited, p.Producer)
 			cancel()
 			if errors.Is(err, context.DeadlineExceeded) {
 				return accepted, nil
@@ -132,21 +169,28 @@ func (p *producer) execute(ctx context.Context, r request) (any, error) {
 		}
 		return len(r.Values), nil
 	case "resume":
-		rest, err := p.Resume(slices.Values(messagesOf(r.Values)))
-		if err != nil {
-			return nil, err
+		if plain, ok := r.Values.plain(); ok {
+			return resume(p.Resume, plain, func(value []byte) []byte { return value })
 		}
-		values := []string{}
-		for message := range rest {
-			values = append(values, string(message))
-		}
-		return values, nil
+		return resume(p.ResumeMessages, r.Values.messages(), func(m holdfast.Message) []byte { return m.Value })
 	case "flush":
 		return p.storedPositions(ctx, p.Flush)
 	case "close":
 		return p.storedPositions(ctx, p.Close)
 	}
 	return nil, unsupported(r)
+}
+
+func resume[M any](skip func(iter.Seq[M]) (iter.Seq[M], error), input []M, valueOf func(M) []byte) ([]string, error) {
+	rest, err := skip(slices.Values(input))
+	if err != nil {
+		return nil, err
+	}
+	texts := []string{}
+	for message := range rest {
+		texts = append(texts, string(valueOf(message)))
+	}
+	return texts, nil
 }
 
 // storedPositions takes the positions of the receipts after flush. It does not wait for them, which
@@ -186,7 +230,14 @@ func onConsumer(ctx context.Context, consumer *holdfast.Consumer, r request) (an
 	}
 	options := []holdfast.CommitOption{holdfast.WithOps(ops(r.Operations)...)}
 	for _, to := range r.Appends {
-		options = append(options, holdfast.WithAppend(to.Log, messagesOf(to.Values)...))
+		if plain, ok := to.Values.plain(); ok {
+			options = append(options, holdfast.WithAppend(to.Log, plain...))
+		} else {
+			options = append(options, holdfast.WithAppendMessages(to.Log, to.Values.messages()...))
+		}
+	}
+	if r.Position != nil {
+		options = append(options, holdfast.AtPosition(*r.Position))
 	}
 	return nil, consumer.Commit(ctx, options...)
 }
@@ -197,28 +248,15 @@ func (r request) setLimits(reader *holdfast.LogReader) {
 	}
 }
 
-func messagesOf(values []string) (messages [][]byte) {
-	for _, value := range values {
-		messages = append(messages, []byte(value))
-	}
-	return messages
-}
-
-func messageFields(messages []holdfast.Message, err error) (any, error) {
-	all := []any{}
-	for _, m := range messages {
-		all = append(all, map[string]any{"position": m.Position, "time_ms": m.Time.UnixMilli(), "value": string(m.Value)})
-	}
-	return all, err
-}
-
 func statusFields(status *holdfast.LogStatus) any {
 	if status == nil {
 		return nil
 	}
 	consumers := []any{}
 	for _, c := range status.Consumers {
-		consumers = append(consumers, map[string]any{"name": c.Name, "position": c.Position, "lag": c.Lag, "missed": c.Missed})
+		consumers = append(consumers, map[string]any{
+			"name": c.Name, "position": c.Position, "lag": c.Lag, "lag_ms": c.LagTime.Milliseconds(), "missed": c.Missed,
+		})
 	}
 	return map[string]any{
 		"first": status.First, "last": status.Last, "messages": status.Messages, "bytes": status.Bytes,

@@ -52,17 +52,16 @@ type request struct {
 	// Calls is a list for a pipeline, and a number for a burst.
 	Calls json.RawMessage
 
-	Values      []string
-	Before      uint64
-	Bytes       *uint64
-	AgeMs       *int64 `json:"age_ms"`
-	MessagesMax int    `json:"messages_max"`
-	From, To    start
-	Require     *request
-	Appends     []struct {
-		Log    string
-		Values []string
-	}
+	Log, Source      string
+	Values           values
+	Before, Position *uint64
+	UntilMs          *int64 `json:"until_ms"`
+	Bytes            *uint64
+	AgeMs            *int64 `json:"age_ms"`
+	MessagesMax      int    `json:"messages_max"`
+	From, To         start
+	Require          *request
+	Appends          []request
 }
 
 type seconds float64
@@ -153,6 +152,8 @@ func (d *driver) execute(ctx context.Context, r request) (any, error) {
 		return onWatcher(ctx, on, r)
 	case holdfast.Log:
 		return d.onLog(ctx, on, r)
+	case holdfast.LogPrefix:
+		return d.onSource(ctx, on, r)
 	case *producer:
 		return on.execute(ctx, r)
 	case *holdfast.LogReader:

@@ -1,36 +1,42 @@
 // Package packed implements the batches in which logs store their messages.
 //
-//	batch   := version: u8 (1), flags: u8 (0), span_count, span[span_count], message*
-//	span    := distance, count, age
-//	message := length, bytes
+//	batch    := version: u8 (1), flags: u8, span_count, span[span_count], message*
+//	span     := distance, count, age
+//	message  := [0x80 0x00, length, metadata], length, value
+//	metadata := key_length + 1 (0 for no key), key, (length, name, length, value)*
+//
+// The flags are 1 if a message has metadata, which is a key or headers, and otherwise 0.
 //
 // Numbers without a type are unsigned LEB128 varints of minimal length. A span stands for count
 // messages at consecutive positions: the last one is distance below the batch's position, and all
 // are age milliseconds older than the batch. The spans ascend without overlapping, their ages do
 // not rise, and the last one has the distance 0 and the age 0.
 //
-// No input makes this package panic, and decoding allocates nothing.
+// No input makes this package panic, and decoding allocates only for headers.
 package packed
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"slices"
 )
 
-// OverheadBytes is the most by which a batch of one message is longer than the message.
+// OverheadBytes is the most by which a batch of one message is longer than its value and its
+// [MetadataBytes].
 const OverheadBytes = 16
 
 // headerBytesMax is the space for the header of a batch with one span and fewer than 2^35 messages.
 const headerBytesMax = 10
 
+const version, flagMetadata = 1, 1
+
 // The reasons why bytes are not a batch.
 var (
-	ErrVersion  = errors.New("the batch does not start with version 1 and no flags")
+	ErrVersion  = errors.New("the batch does not start with version 1 and known flags")
 	ErrNumber   = errors.New("the batch has a truncated or malformed number")
 	ErrSpans    = errors.New("the batch has no messages, or its spans are out of order")
 	ErrMessages = errors.New("the batch's messages do not match their count and their lengths")
+	ErrMetadata = errors.New("a message of the batch has a malformed key or header")
 )
 
 // Builder packs messages into a batch of one span. The zero value is empty.
@@ -38,17 +44,31 @@ type Builder struct {
 	// buf is empty, or has the space for the header followed by the messages.
 	buf   []byte
 	count int
+	flags uint8
 }
 
 // Grow makes room for n more bytes.
 func (b *Builder) Grow(n int) { b.buf = slices.Grow(b.buf, n) }
 
-// Add copies a message into the batch.
-func (b *Builder) Add(message []byte) {
+// Add copies a message without metadata into the batch.
+func (b *Builder) Add(value []byte) {
+	b.beginMessage()
+	b.buf = append(appendNumber(b.buf, len(value)), value...)
+}
+
+// AddWith copies a message with its key and headers into the batch. A nil key is no key.
+func (b *Builder) AddWith[H ~Header](key []byte, headers []H, value []byte) {
+	if key != nil || len(headers) > 0 {
+		b.flags = flagMetadata
+	}
+	b.beginMessage()
+	b.buf = append(AppendPreamble(b.buf, key, headers, len(value)), value...)
+}
+
+func (b *Builder) beginMessage() {
 	if b.count == 0 {
 		b.buf = append(b.buf, make([]byte, headerBytesMax)...)
 	}
-	b.buf = append(binary.AppendUvarint(b.buf, uint64(len(message))), message...)
 	b.count++
 }
 
@@ -58,7 +78,7 @@ func (b *Builder) Count() int { return b.count }
 // Bytes returns an upper bound on the size of the batch.
 func (b *Builder) Bytes() int { return len(b.buf) }
 
-// Messages returns the section of the batch that has the messages with their lengths.
+// Messages returns the section of the batch that has the encoded messages.
 func (b *Builder) Messages() []byte { return b.buf[min(headerBytesMax, len(b.buf)):] }
 
 // Finish returns the batch, which is valid until the next Add, or nil if it has no message.
@@ -66,7 +86,7 @@ func (b *Builder) Finish() []byte {
 	if b.count == 0 {
 		return nil
 	}
-	header := append(make([]byte, 0, headerBytesMax), 1, 0, 1, 0)
+	header := append(make([]byte, 0, headerBytesMax), version, b.flags, 1, 0)
 	header = append(binary.AppendUvarint(header, uint64(b.count)), 0)
 	batch := b.buf[headerBytesMax-len(header):]
 	copy(batch, header)
@@ -74,33 +94,35 @@ func (b *Builder) Finish() []byte {
 }
 
 // Reset empties the builder, and keeps its memory.
-func (b *Builder) Reset() { b.buf, b.count = b.buf[:0], 0 }
+func (b *Builder) Reset() { *b = Builder{buf: b.buf[:0]} }
 
 // Cursor iterates over the messages of a valid batch.
 type Cursor struct {
 	// Position, TimeMs and Value describe the current message. Value refers to the batch.
 	Position, TimeMs uint64
 	Value            []byte
+	// Metadata is nil, or the input for [Unpack].
+	Metadata []byte
 
 	batchPosition, batchTimeMs uint64
 	spans, messages            []byte
 	// left counts the messages after the current one in the batch, and spanLeft those in its span.
 	left, spanLeft uint64
+	hasMetadata    bool
 }
 
 type span struct{ distance, count, age uint64 }
 
 // Open validates a batch with the given position and time, and returns a cursor at its first message.
 func Open(batch []byte, position, timeMs uint64) (Cursor, error) {
-	rest, ok := bytes.CutPrefix(batch, []byte{1, 0})
-	if !ok {
+	if len(batch) < 2 || batch[0] != version || batch[1] > flagMetadata {
 		return Cursor{}, ErrVersion
 	}
-	spanCount, rest, ok := cutNumber(rest)
+	spanCount, rest, ok := cutNumber(batch[2:])
 	if !ok {
 		return Cursor{}, ErrNumber
 	}
-	c := Cursor{batchPosition: position, batchTimeMs: timeMs, spans: rest}
+	c := Cursor{batchPosition: position, batchTimeMs: timeMs, spans: rest, hasMetadata: HasMetadata(batch)}
 	var last span
 	for i := range spanCount {
 		var s span
@@ -120,6 +142,12 @@ func Open(batch []byte, position, timeMs uint64) (Cursor, error) {
 	}
 	c.messages = rest
 	for range c.left {
+		if c.hasMetadata {
+			var metadata []byte
+			if metadata, rest, ok = cutMetadata(rest); !ok || metadata != nil && !isValidMetadata(metadata) {
+				return Cursor{}, ErrMetadata
+			}
+		}
 		if _, rest, ok = cutValue(rest); !ok {
 			return Cursor{}, ErrMessages
 		}
@@ -131,6 +159,9 @@ func Open(batch []byte, position, timeMs uint64) (Cursor, error) {
 	return c, nil
 }
 
+// Remaining returns the number of messages from the current one on.
+func (c *Cursor) Remaining() int { return int(c.left) + 1 }
+
 // Next moves to the next message. It returns false if the current one is the last.
 func (c *Cursor) Next() bool {
 	if c.left == 0 {
@@ -141,6 +172,9 @@ func (c *Cursor) Next() bool {
 		s, c.spans, _ = cutSpan(c.spans)
 		c.Position, c.spanLeft = c.batchPosition-s.distance-s.count, s.count
 		c.TimeMs = c.batchTimeMs - min(s.age, c.batchTimeMs)
+	}
+	if c.hasMetadata {
+		c.Metadata, c.messages, _ = cutMetadata(c.messages)
 	}
 	c.Value, c.messages, _ = cutValue(c.messages)
 	c.Position, c.left, c.spanLeft = c.Position+1, c.left-1, c.spanLeft-1
@@ -163,11 +197,18 @@ func cutSpan(data []byte) (s span, rest []byte, ok bool) {
 	return s, rest, ok
 }
 
-// cutValue limits the capacity of the value, so that appending to it cannot change the next one.
 func cutValue(data []byte) (value, rest []byte, ok bool) {
 	length, rest, ok := cutNumber(data)
-	if !ok || length > uint64(len(rest)) {
+	if !ok {
 		return nil, nil, false
 	}
-	return rest[:length:length], rest[length:], true
+	return cut(rest, length)
+}
+
+// cut limits the capacity of the field, so that appending to it cannot change the next one.
+func cut(data []byte, length uint64) (field, rest []byte, ok bool) {
+	if length > uint64(len(data)) {
+		return nil, nil, false
+	}
+	return data[:length:length], data[length:], true
 }

@@ -38,6 +38,7 @@ const (
 	LogList          Kind = 0x62
 	LogConsume       Kind = 0x63
 	LogProducers     Kind = 0x64
+	LogPrefixRead    Kind = 0x68
 )
 
 // The replies to those requests.
@@ -72,6 +73,7 @@ const (
 	LogStatuses     Kind = 0xe2
 	LogDescriptions Kind = 0xe3
 	LogProducerList Kind = 0xe4
+	LogPrefixPage   Kind = 0xe6
 	Error           Kind = 0xff
 )
 
