@@ -6,4 +6,7 @@ brokers     three Kafka brokers and their load generator
 comparison  throughput and latency beside Kafka
 capacity    a billion messages, small batches, retention and idle logs
 operations  the replacement of a member, a backup and a restore under load
+commands    timed pipelines of the CLI
+interfaces  each feature through the CLI, Python (python_timer), Go and Rust
+restore     a restore beside appends of the same messages
 """

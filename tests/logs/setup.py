@@ -35,6 +35,11 @@ class Sizes:
     idle_logs: int = size(10_000, "idle: logs")
     idle_ms: int = size(4_000, "idle: length of each round")
     stored_bytes: int = size(5_000_000_000, "operations: size of both logs together")
+    small_messages: int = size(300_000, "interfaces: messages of 100 bytes")
+    large_messages: int = size(10_000, "interfaces: messages of 10 kB")
+    interface_events: int = size(50_000, "interfaces: the most messages under the prefix, each in its own batch")
+    interface_calls: int = size(200, "interfaces: calls that are made one at a time; the CLI makes a fifth of them")
+    restored_messages: int = size(1_000_000, "restore-speed: messages of 256 bytes")
 
 
 @dataclass(frozen=True)
