@@ -13,6 +13,7 @@ from pathlib import Path
 from harness.processes import ROOT, run
 
 from soak import speed
+from soak.benchmarks import BENCHMARKS
 
 NEEDS_ROOT = "unshare --net --mount true || exit 77"
 MUTANT_TEST = "every_mutant_of_the_list_is_caught"
@@ -133,6 +134,7 @@ class Check:
 def all_checks() -> list[Check]:
     """Those that need only `BUILD` come first."""
     checks = [*searches(), *rust_tests(), upgrade(), *limits(), *fuzzing(), *interop_checks(), *project_checks(), *model_checks()]
+    checks += timings()
     checks += (replace(check, unread=SCHEDULING) for check in checks_with_documents())
     return sorted(checks, key=lambda check: (list(Group).index(check.group), bool(check.preparation)))
 
@@ -237,9 +239,21 @@ def project_checks() -> Iterator[Check]:
         yield Check(f"arm64-{part}", f"scripts/check-arm64 {part}", seconds, preparation=arm64)
     yield Check("sanitizer", "scripts/asan", 180, needs_build=False, preparation="scripts/asan --no-run")
     yield Check("costs", "scripts/costs", 480, ["nm", "perf", "valgrind"], needs_build=False, preparation="scripts/costs --build-only")
+
+
+def timings() -> Iterator[Check]:
+    """They measure optimized programs, which their preparations build."""
+
+    def timing(name: str, command: str, seconds: int, tools: Sequence[str], preparation: str) -> Check:
+        return Check(name, command, seconds, tools, Group.TIMING, needs_build=False, preparation=preparation)
+
     for api in speed.APIS:
-        check = Check(f"speed-{api}", f"scripts/check-speed --api {api}", 330, group=Group.TIMING)
-        yield replace(check, needs_build=False, preparation="scripts/check-speed --build-only")
+        yield timing(f"speed-{api}", f"scripts/check-speed --api {api}", 330, (), "scripts/check-speed --build-only")
+    build = "PYTHONPATH=tests python3 -m soak.benchmarks"
+    for name, benchmark in BENCHMARKS.items():
+        yield timing(f"bench-{name}", f"{build} {name}", benchmark.seconds, benchmark.tools, build)
+    yield timing("log-interfaces", "scripts/check-logs interfaces", 180, ["go"], build)
+    yield timing("log-restore-speed", "scripts/check-logs restore-speed", 90, (), build)
 
 
 def checks_with_documents() -> Iterator[Check]:

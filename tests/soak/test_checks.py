@@ -14,6 +14,7 @@ from harness.processes import ROOT, attempt, run
 from interop.jobs import Results
 
 from soak import checks, inputs
+from soak.benchmarks import BENCHMARKS
 from soak.checks import PACKAGES, Check, Group, usual_minutes
 from soak.record import Result
 from soak.runner import judge
@@ -47,6 +48,14 @@ class Checks(unittest.TestCase):
         models = {name.removeprefix("model-") for name in names if name.startswith("model-")}
         configurations = {line.split("|")[0].strip() for line in Path(ROOT, "spec/configurations").read_text().splitlines()}
         self.assertTrue(models and models <= configurations, models - configurations)
+
+    def test_every_command_of_the_load_generator_is_run(self) -> None:
+        variants = re.findall(r"^    ([A-Z]\w+)[({ ]", Path(ROOT, "bench/src/cli.rs").read_text(), re.MULTILINE)
+        commands = {re.sub(r"\B[A-Z]", r"-\g<0>", variant).lower() for variant in variants}
+        # `scripts/figures`, `scripts/costs` and `scripts/upgrade` run these.
+        elsewhere = {"compare", "cost", "degraded", "kubernetes", "restart", "scale", "steady"}
+        self.assertEqual({command.split()[0] for it in BENCHMARKS.values() for command in it.commands}, commands - elsewhere)
+        self.assertEqual({named(f"bench-{name}").group for name in BENCHMARKS}, {Group.TIMING})
 
     def test_soak_installs_every_tool_of_the_degraded_runs(self) -> None:
         """Regression test: without iptables, the soak reported a fault of the product."""
