@@ -61,6 +61,10 @@ def condition_of(condition: Json) -> holdfast.Condition:
     return holdfast.absent(condition["key"]) if condition["value"] is None else holdfast.Value(condition["key"]) == condition["value"]
 
 
+def values_of(request: Json) -> list[holdfast.Appendable]:
+    return [holdfast.NewMessage(**value) if isinstance(value, dict) else value for value in request["values"]]
+
+
 def operation_of(operation: Json) -> holdfast.Operation:
     kind = operation["do"]
     if kind == "if":
@@ -70,6 +74,8 @@ def operation_of(operation: Json) -> holdfast.Operation:
         return holdfast.Require(condition_of(operation))
     if kind == "put":
         return holdfast.Put(operation["key"], operation["value"])
+    if kind == "log_append":
+        return holdfast.LogAppend(operation["log"], values_of(operation), **pick(operation, "after"))
     if kind == "add":
         return holdfast.Add(operation["key"], operation["amount"])
     return {"delete": holdfast.Delete, "range": holdfast.Read}[kind](keys_of(operation))  # type: ignore[no-any-return]
@@ -80,17 +86,30 @@ def result_of(result: holdfast.Result) -> Any:
         return {"held": result.held, "results": [result_of(nested) for nested in result.results]}
     if isinstance(result, holdfast.Found):
         return [[text(key), value_of(item)] for key, item in result.items]
+    if isinstance(result, holdfast.Appended):
+        return result._asdict()
     if isinstance(result, holdfast.Added):
         return result.number
     return result.deleted if isinstance(result, holdfast.DeletedCount) else None
 
 
+def time_of(time_ms: int) -> datetime:
+    return datetime.fromtimestamp(time_ms / 1000, UTC)
+
+
 def start_of(start: Any) -> Any:
-    return datetime.fromtimestamp(start["time_ms"] / 1000, UTC) if isinstance(start, dict) else start
+    if not isinstance(start, dict):
+        return start
+    return holdfast.Last(start["last"]) if "last" in start else time_of(start["time_ms"])
+
+
+def message_of(message: holdfast.Message) -> Json:
+    headers = [[name, text(value)] for name, value in message.headers]
+    return {**message._asdict(), "value": text(message.value), "key": text(message.key), "headers": headers, "log": text(message.log)}
 
 
 def messages_of(messages: list[holdfast.Message]) -> list[Json]:
-    return [{**message._asdict(), "value": text(message.value)} for message in messages]
+    return list(map(message_of, messages))
 
 
 def operations_of(request: Json) -> list[holdfast.Operation]:
@@ -237,8 +256,8 @@ class Driver:
     async def do_commit(self, on: Any, request: Json) -> Any:
         if isinstance(on, LOG_READERS):
             consumer: Any = on
-            appends = {append["log"]: append["values"] for append in request.get("appends", ())}
-            return await done(consumer.commit(operations_of(request), appends=appends))
+            appends = {append["log"]: values_of(append) for append in request.get("appends", ())}
+            return await done(consumer.commit(operations_of(request), appends=appends, **pick(request, "position")))
         return await done(on.commit())
 
     async def do_session(self, on: Any, request: Json) -> None:
@@ -283,10 +302,19 @@ class Driver:
         return await done(on.put_numbered(request["prefix"], request["value"]))
 
     async def do_append(self, log: Any, request: Json) -> Any:
-        return (await done(log.append_batch(request["values"], operations=operations_of(request), **pick(request, "after")))).start
+        return (await done(log.append_batch(values_of(request), operations=operations_of(request), **pick(request, "after")))).start
 
     async def do_log(self, on: Any, request: Json) -> None:
         self._handles[request["as"]] = on.log(request["name"])
+
+    async def do_log_prefix(self, on: Any, request: Json) -> None:
+        self._handles[request["as"]] = on.log_prefix(request["prefix"])
+
+    async def do_log_append(self, on: Any, request: Json) -> None:
+        on.log_append(request["log"], values_of(request), **pick(request, "after"))
+
+    async def do_copy(self, on: Any, request: Json) -> Any:
+        return (await done(on.append_batch(await done(self._handles[request["source"]].try_next())))).start
 
     async def do_logs(self, on: Any, request: Json) -> Any:
         return [text(status.name) for status in await done(on.logs(keys_of(request)))]
@@ -326,12 +354,12 @@ class Driver:
         return producer.resumed_count
 
     async def do_send(self, on: Any, request: Json) -> None:
-        for value in request["values"]:
+        for value in values_of(request):
             receipt = await done(on.send(value))
             self._receipts.setdefault(on, []).append(receipt)
 
     async def do_offer(self, on: Any, request: Json) -> int:
-        for accepted, value in enumerate(request["values"]):
+        for accepted, value in enumerate(values_of(request)):
             try:
                 receipt = await done(on.send(value, timeout=request["wait"]))
             except holdfast.Unavailable:
@@ -340,7 +368,7 @@ class Driver:
         return len(request["values"])
 
     async def do_resume(self, on: Any, request: Json) -> Any:
-        return await all_of(await done(on.resume(request["values"])))
+        return [getattr(message, "value", message) for message in await all_of(await done(on.resume(values_of(request))))]
 
     async def do_flush(self, on: Any, request: Json) -> Any:
         await done(on.flush())
@@ -354,7 +382,12 @@ class Driver:
         self._handles[request["as"]] = await done(on.reader(start_of(request["from"]), **pick(request, "messages_max")))
 
     async def do_consumer(self, on: Any, request: Json) -> None:
-        self._handles[request["as"]] = await done(on.consumer(request["name"], **pick(request, "messages_max")))
+        start = start_of(request.get("from", "beginning"))
+        self._handles[request["as"]] = await done(on.consumer(request["name"], start=start, **pick(request, "messages_max")))
+
+    async def do_messages(self, on: Any, request: Json) -> Any:
+        until = time_of(request["until_ms"]) if "until_ms" in request else None
+        return messages_of(await all_of(on.messages(start_of(request["from"]), until=until, **pick(request, "before"))))
 
     async def do_try_next(self, on: Any, request: Json) -> Any:
         return messages_of(await done(on.try_next()))

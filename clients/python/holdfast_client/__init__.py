@@ -16,8 +16,8 @@ states whether the request took effect.
 
 from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Pipeline, Session, Watcher
 from ._elections import Leader
-from ._log_client import Consumer, Log, LogReader, Producer, Receipt
-from ._log_types import ConsumerStatus, LogRetention, LogStart, LogStatus, Message, ProducerStatus
+from ._log_client import Consumer, Log, LogPrefix, LogReader, Producer, Receipt
+from ._log_types import Appendable, ConsumerStatus, Last, LogRetention, LogStart, LogStatus, Message, NewMessage, ProducerStatus
 from ._messages import Certainty, Compared, Deleted, LockClaimant, LockHolder, LockReply, LockStatus, TransactionDone
 from ._pipelines import Snapshot
 from ._sessions import State
@@ -25,6 +25,7 @@ from ._transactions import (
     Add,
     Added,
     Advance,
+    Appended,
     Condition,
     Counter,
     Created,
@@ -35,6 +36,7 @@ from ._transactions import (
     Done,
     Found,
     If,
+    LogAppend,
     ModRevision,
     Operation,
     Put,
@@ -91,6 +93,8 @@ __all__ = [
     "Add",
     "Added",
     "Advance",
+    "Appendable",
+    "Appended",
     "Certainty",
     "ChangePosition",
     "Client",
@@ -122,6 +126,7 @@ __all__ = [
     "Items",
     "KeyChange",
     "KeyRange",
+    "Last",
     "Leader",
     "Leadership",
     "Lock",
@@ -131,6 +136,8 @@ __all__ = [
     "LockReply",
     "LockStatus",
     "Log",
+    "LogAppend",
+    "LogPrefix",
     "LogReader",
     "LogRetention",
     "LogStart",
@@ -138,6 +145,7 @@ __all__ = [
     "Message",
     "MessagesMissed",
     "ModRevision",
+    "NewMessage",
     "NotACounter",
     "NotHolder",
     "Operation",

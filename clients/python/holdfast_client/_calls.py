@@ -8,9 +8,8 @@ from typing import Any, cast
 
 from . import _messages as messages
 from ._batches import Part
-from ._codec import Text
+from ._codec import Text, new_record
 from ._core import Core, then
-from ._layouts import new_record
 from ._messages import NO_SESSION, Certainty, Compared, Deleted, Expect, LockReply, Origin, TransactionDone
 from ._resumable import Resumable
 from ._steps import Flow
@@ -22,6 +21,7 @@ from ._transactions import (
     Created,
     Delete,
     If,
+    LogAppend,
     ModRevision,
     Operation,
     Put,
@@ -189,6 +189,7 @@ def transaction_builder(operations: Sequence[Operation]) -> Callable[[Origin], A
         return lambda origin: messages.Transaction(origin, given)
     kinds = set(map(type, given))
     check(If not in kinds, "a transaction with a PutNumbered cannot have an If; use a Require")
+    check(LogAppend not in kinds, "a transaction with a PutNumbered cannot have a LogAppend")
     check(PutSequential not in kinds, "a transaction with a PutNumbered cannot have a PutSequential; use PutNumbered for both")
     sent = [PutSequential(*operation) if isinstance(operation, PutNumbered) else operation for operation in given]
     return lambda origin: messages.Append(origin, sent)

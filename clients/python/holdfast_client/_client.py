@@ -32,9 +32,9 @@ from ._handles import (
     log_if_masked,
 )
 from ._locks import LocksStream, LockState
-from ._log_client import Log
+from ._log_client import Log, LogPrefix
 from ._log_types import LogStatus
-from ._logs import LogState, list_logs
+from ._logs import LogState, PrefixState, list_logs
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState, Snapshot, get_many
@@ -341,12 +341,12 @@ class Writer(Handle[Writes]):
     def transaction(self, operations: Sequence[Operation], *, timeout: float | None = None) -> TransactionDone:
         """Applies a list of operations atomically, at one revision. Returns the revision and one result per operation.
 
-        The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `PutSequential`, `PutNumbered` and `Advance`. A
-        transaction has at most 30,000 operations, and its total size is limited like one value (1 MiB by default). One
-        that combines `PutNumbered` with `If` or `PutSequential` raises `HoldfastError` without being sent.
+        The operations are `Put`, `Delete`, `Read`, `Add`, `If`, `Require`, `LogAppend`, `PutSequential`, `PutNumbered` and `Advance`.
+        A transaction has at most 30,000 operations, and its total size is limited like one value (1 MiB by default). One
+        that combines `PutNumbered` with `If`, `LogAppend` or `PutSequential` raises `HoldfastError` without being sent.
 
         An aborted transaction changes nothing. It raises `ConditionFailed` or `NotHolder` for a `Require`,
-        `NotACounter` for an `Add`, and `TokenPassed` for an `Advance`.
+        `ConditionFailed` for the `after` of a `LogAppend`, `NotACounter` for an `Add`, and `TokenPassed` for an `Advance`.
 
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
@@ -514,6 +514,7 @@ class Client(ClientHandle, Writer):
 
     _runner_class = Runner
     _session = Session
+    _log_prefix = LogPrefix
     _watcher = Watcher
     _items: type[Items[Any]] = Items
 
@@ -623,6 +624,13 @@ class Client(ClientHandle, Writer):
         """
         stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, None, EventKind.ANY, False, False, False))
         return self._watcher(self._runner, stream.mirror())
+
+    def log_prefix(self, prefix: Text) -> LogPrefix:
+        """Returns the `LogPrefix` with which one reader or consumer follows many logs in commit order, without sending a request.
+
+        A prefix has at most 254 bytes, and the empty one covers all logs.
+        """
+        return self._log_prefix(self._runner, PrefixState(self._runner.core, self._state, prefix))
 
     def logs(self, names: Keys = ALL_NAMES, *, timeout: float | None = None) -> list[LogStatus]:
         """Returns the status of each log whose name is in a range (default: all logs), sorted by name.

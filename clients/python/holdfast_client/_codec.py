@@ -12,6 +12,9 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
+new_record: Callable[[Any, tuple[Any, ...]], Any] = tuple.__new__
+"""Creates a `NamedTuple` from all its fields, without the cost of calling its constructor."""
+
 
 class Malformed(ValueError):
     """The bytes are not a valid message."""

@@ -55,7 +55,7 @@ SLOW_CONNECT_SECONDS = 1.0
 SAMPLE_SECONDS = 0.1
 CLOSED = Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
 NOT_SENT = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
-POLLS = (messages.Watch, messages.LogRead, messages.LogConsume)
+POLLS = (messages.Watch, messages.LogRead, messages.LogConsume, messages.PrefixRead)
 MAY_WAIT = (*POLLS, messages.LockAcquire, messages.LockClaim)
 
 

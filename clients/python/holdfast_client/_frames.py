@@ -7,8 +7,8 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from ._codec import Malformed, Reader, codec_of, read_extensions
-from ._layouts import DECODERS, ENCODERS, new_record
+from ._codec import Malformed, Reader, codec_of, new_record, read_extensions
+from ._layouts import DECODERS, ENCODERS
 from ._messages import KINDS, Hello, Welcome, kind_of, version_of
 
 MAGIC = b"HFD"

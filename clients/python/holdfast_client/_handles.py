@@ -4,25 +4,26 @@ from __future__ import annotations
 
 import logging
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from random import SystemRandom
 from typing import Any, Literal, Self
 
 from ._calls import Expected, Reads, Stream, Writes
-from ._codec import Text
+from ._codec import Text, to_bytes
 from ._core import Core
 from ._credentials import Credentials, Path
 from ._exit import RUNNERS
 from ._locks import LockState
 from ._log_readers import ReaderState
-from ._logs import LogState
+from ._log_types import Appendable
+from ._logs import LogState, PrefixState
 from ._optimistic import OptimisticTxnState
 from ._pipelines import PipelineState
 from ._platform import CLIENT_NAME, Endpoints, endpoints_of, now
 from ._producers import Batch, ProducerState
 from ._sessions import Listener, SessionState, State
-from ._transactions import Operation
+from ._transactions import LogAppend, Operation
 from ._types import ChangePosition, Event, Keys, lasting
 from ._watches import WatchStream
 from .errors import HoldfastError
@@ -136,6 +137,20 @@ class LogHandle(Handle[LogState]):
         return self._state.name
 
 
+class LogPrefixHandle(Handle[LogState]):
+    """The properties of a prefix of logs."""
+
+    _state: PrefixState
+
+    def __repr__(self) -> str:
+        return f"<LogPrefix {self.prefix!r}>"
+
+    @property
+    def prefix(self) -> bytes:
+        """The start of the logs' names."""
+        return self._state.prefix
+
+
 class ProducerHandle(Handle[ProducerState]):
     """The properties of a producer."""
 
@@ -146,7 +161,7 @@ class ProducerHandle(Handle[ProducerState]):
 
     @property
     def message_bytes_max(self) -> int:
-        """The size of the largest message that `send` accepts."""
+        """The size of the largest message that `send` accepts. A key and headers count toward it, with a few bytes each."""
         return self._state.message_bytes_max
 
 
@@ -169,14 +184,14 @@ class LogReaderHandle(Handle[ReaderState]):
 
     @property
     def position(self) -> int:
-        """The position after the delivered messages. Pass it to `Log.reader` to resume, in any process.
+        """The position after the delivered messages. Pass it to `reader` to resume, in any process.
 
-        Until the reader has found a start at the end or at a time, it is 2**64 - 1, which is not a valid start.
+        Until the reader has found a start at the end, at a time or at the last messages, it is 2**64 - 1, which is not a valid start.
         """
         return self._state.position
 
     def skip_missed(self) -> None:
-        """Continues at the oldest retained message after a read has raised `MessagesMissed`. Does nothing otherwise."""
+        """Continues at the oldest retained unread message after a read has raised `MessagesMissed`. Does nothing otherwise."""
         self._runner.call(self._state.skip_missed)
 
 
@@ -197,6 +212,13 @@ class OptimisticTxnHandle(Handle[OptimisticTxnState]):
         Such a commit is not resent after `OutcomeUnknown`, because that could store the value under two numbers.
         """
         self._state.put_numbered(prefix, value, encode_ttl(ttl))
+
+    def log_append(self, log: Text, messages: Iterable[Appendable], after: int | None = None) -> None:
+        """Buffers a `LogAppend` until `commit`. If `after` is not the log's last position then, the commit has a conflict.
+
+        Such a commit is not resent after `OutcomeUnknown`, because that could store the messages twice.
+        """
+        self._state.add(LogAppend(to_bytes(log), messages, after))
 
 
 class PipelineHandle(Handle[PipelineState]):

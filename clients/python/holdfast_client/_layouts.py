@@ -9,12 +9,9 @@ import struct
 from collections.abc import Callable
 from typing import Any
 
-from ._codec import to_bytes
+from ._codec import new_record, to_bytes
 from ._messages import Events, Get, GetAt, Got, Put, PutDone, RangePage, kind_of
 from ._types import ChangePosition, Event, Item, RangeItem
-
-new_record: Callable[[Any, tuple[Any, ...]], Any] = tuple.__new__
-"""Creates a `NamedTuple` from all its fields, without the cost of calling its constructor."""
 
 _GET = struct.Struct("<BI")
 _GET_AT = struct.Struct("<BQI")

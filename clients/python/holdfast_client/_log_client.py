@@ -4,16 +4,30 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Self
 
-from ._codec import Text, to_bytes
+from ._codec import Text
 from ._core import immediately, then
 from ._exit import flush_at_child_exit
-from ._handles import LogHandle, LogReaderHandle, ProducerHandle, ReceiptHandle, keep_original_error
-from ._log_readers import BYTES_MAX, MESSAGES_MAX, ConsumerState, ReaderState
-from ._log_types import CursorKind, DeleteLog, ForgetCursor, LogStart, LogStatus, Message, ProducerStatus, Trim, read_start_of
-from ._logs import KEEP, Keep
+from ._handles import Handle, LogHandle, LogPrefixHandle, LogReaderHandle, ProducerHandle, ReceiptHandle, keep_original_error
+from ._log_batches import message_of
+from ._log_readers import BYTES_MAX, MESSAGES_MAX, BoundedReaderState, ConsumerState, ReaderState
+from ._log_types import (
+    Appendable,
+    CursorKind,
+    DeleteLog,
+    ForgetCursor,
+    LogStart,
+    LogStatus,
+    Message,
+    ProducerStatus,
+    Trim,
+    read_start_of,
+    time_ms_of,
+)
+from ._logs import KEEP, Keep, LogState
 from ._producers import ProducerState
 from ._threads import Runner
 from ._transactions import Condition, Operation
@@ -46,7 +60,7 @@ class Producer(ProducerHandle):
 
     _runner: Runner
 
-    def resume[M: Text](self, messages: Iterable[M]) -> Iterator[M]:
+    def resume[M: Appendable](self, messages: Iterable[M]) -> Iterator[M]:
         """Skips the first `resumed_count` of `messages`, and returns an iterator over the rest. Call it before the first `send`.
 
         Raises `ConditionFailed` if the input is shorter, or if the skipped messages differ from those that were stored under this
@@ -58,13 +72,13 @@ class Producer(ProducerHandle):
         self._runner.call(lambda: self._state.finish_resume(skipped))
         return rest
 
-    def send(self, message: Text, *, timeout: float | None = None) -> Receipt:
+    def send(self, message: Appendable, *, timeout: float | None = None) -> Receipt:
         """Queues a message, and returns its `Receipt`. Waits only while the queue is full, at about 2 MiB.
 
         Raises `Unavailable` if there is no room within `timeout` seconds (default: no limit), and `HoldfastError` with the code
         `TOO_LARGE` if the message exceeds `message_bytes_max`. In both cases it is not queued, and the producer stays usable.
         """
-        sending = self._state.send(to_bytes(message), timeout)
+        sending = self._state.send(message_of(message), timeout)
         return self._runner.run(then(sending, lambda place: self._receipt(self._runner, self._state, *place)))
 
     def flush(self, *, timeout: float | None = None) -> None:
@@ -90,7 +104,7 @@ class Producer(ProducerHandle):
 
 
 class LogReader(LogReaderHandle):
-    """A blocking iterator over the stored and the future messages of a log, returned by `Log.reader`.
+    """A blocking iterator over the stored and the future messages, returned by `Log.reader` and `LogPrefix.reader`.
 
     Messages arrive once each and in order, across reconnects and leader changes. A read raises `MessagesMissed` if unread messages
     were trimmed or the log was deleted. It raises `Unavailable` if the cluster is unreachable; read again to resume.
@@ -129,7 +143,7 @@ class LogReader(LogReaderHandle):
 
 
 class Consumer(LogReader):
-    """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer`.
+    """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer` and `LogPrefix.consumer`.
 
     Only `commit` stores the position; closing the consumer does not. If the consumer is opened again, moved or forgotten, its next
     request raises `Fenced`, and so does a waiting read.
@@ -141,22 +155,110 @@ class Consumer(LogReader):
         self,
         operations: Iterable[Operation] = (),
         *,
-        appends: Mapping[Any, Iterable[Text]] | None = None,
+        appends: Mapping[Any, Iterable[Appendable]] | None = None,
+        position: int | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Stores `position`, applies `operations` and appends to other logs, all atomically and exactly once.
+        """Stores the consumer's position, applies `operations` and appends to other logs, all atomically and exactly once.
 
-        The operations are `Require`, `Put`, `Delete`, `Add` and `Advance`. `appends` maps the names of logs to lists of messages.
-        A commit has the size limit of a transaction.
+        The operations are `Require`, `Put`, `Delete`, `Add`, `Advance` and `LogAppend`. `appends` maps the names of logs to lists of
+        messages. A commit has the size limit of a transaction.
+
+        To commit only some of the delivered messages, pass the `position` of the last one plus 1. The consumer does not deliver the
+        others again until it is reopened. A position beyond the consumer's raises `HoldfastError`, and leaves the consumer usable.
 
         Raises `Fenced` if the consumer was opened again, moved or forgotten, and `Unavailable` or `OutcomeUnknown` after `timeout`
         seconds (default: the consumer's timeout). A commit that fails or is cancelled ends the consumer, so that later calls raise
         its error. Open the consumer again to continue from the stored position.
         """
-        return self._runner.run(self._state.commit(operations, appends or {}, timeout))
+        return self._runner.run(self._state.commit(operations, appends or {}, position, timeout))
 
 
-class Log(LogHandle):
+class LogSource(Handle[LogState]):
+    """The methods for readers and consumers that `Log` and `LogPrefix` share."""
+
+    _reader = LogReader
+    _consumer = Consumer
+
+    _runner: Runner
+
+    def reader(
+        self,
+        start: LogStart = "beginning",
+        *,
+        messages_max: int = MESSAGES_MAX,
+        bytes_max: int = BYTES_MAX,
+        timeout: float | None = None,
+    ) -> LogReader:
+        """Returns a `LogReader` that starts at a position, a `datetime`, `Last(count)`, `"beginning"` or `"end"`. A missing log is empty.
+
+        A reader from `"end"` delivers every message that is appended after this call, which therefore sends a request. With asyncio,
+        it only starts the request: this client's later writes wait for the reply, and so do `await` and `async with` on the reader.
+
+        One read delivers at most `messages_max` messages with at most `bytes_max` bytes of values, but always at least one message.
+        `timeout` is the time after which a request raises `Unavailable` if the cluster is unreachable.
+        """
+        state = ReaderState(self._runner.core, self._state.first_read(read_start_of(start)), messages_max, bytes_max, timeout)
+        reader = self._reader(self._runner, state)
+        if start == "end":
+            self._fix_end(state)
+        return reader
+
+    def messages(
+        self, start: LogStart = "beginning", *, before: int | None = None, until: datetime | None = None, timeout: float | None = None
+    ) -> Iterator[Message]:
+        """Iterates over the stored messages from `start` on, and never waits for new ones. `start` and `timeout` are those of `reader`.
+
+        The iteration ends before the first message whose position is at least `before` or whose time is at least `until`, or else at
+        the current end. It raises the errors of a `LogReader`.
+        """
+        read, until_ms = self._state.first_read(read_start_of(start)), None if until is None else time_ms_of(until)
+        return self._iterate(BoundedReaderState(self._runner.core, read, before, until_ms, timeout))
+
+    def consumer(
+        self,
+        name: Text,
+        *,
+        start: LogStart = "beginning",
+        messages_max: int = MESSAGES_MAX,
+        bytes_max: int = BYTES_MAX,
+        timeout: float | None = None,
+    ) -> Consumer:
+        """Opens a `Consumer` at its committed position, and fences the previous consumer of that name.
+
+        `start` applies only to a new consumer. The start, the limits and the timeout are those of `reader`. A consumer waits for a
+        missing log, and does not create it.
+        """
+        opening = ConsumerState.open(self._runner.core, self._state, name, read_start_of(start), messages_max, bytes_max, timeout)
+        return self._runner.run(then(opening, lambda state: self._consumer(self._runner, state)))
+
+    def move_consumer(self, name: Text, to: LogStart, *, timeout: float | None = None) -> None:
+        """Moves a consumer to a place that `reader` accepts as its start, and fences it if it is running."""
+        return self._runner.run(self._state.move_consumer(name, to, timeout))
+
+    def forget_consumer(self, name: Text, *, timeout: float | None = None) -> None:
+        """Deletes a consumer's stored position, if it exists, and fences the consumer if it is running."""
+        return self._runner.run(self._state.apply(ForgetCursor(CursorKind.CONSUMER, name), timeout))
+
+    def _fix_end(self, state: ReaderState) -> None:
+        self._runner.run(state.fix_end())
+
+    def _iterate(self, state: BoundedReaderState) -> Iterator[Message]:
+        while messages := self._runner.run(state.next_within_bounds()):
+            yield from messages
+
+
+class LogPrefix(LogPrefixHandle, LogSource):
+    """All logs whose names start with a prefix, including future ones. Returned by `Client.log_prefix`.
+
+    Its readers and consumers deliver the messages of these logs in commit order, with one position, and each message has its `log`.
+    They cannot start at a time or with `Last`. The consumers are stored in the empty log whose name is the prefix followed by `*`.
+    """
+
+    _runner: Runner
+
+
+class Log(LogHandle, LogSource):
     """A named sequence of messages, returned by `Client.log` and `Session.log`. The first append creates the log.
 
     Each `timeout` is in seconds (default: the client's timeout). A write raises `Unavailable` if it timed out without taking
@@ -166,23 +268,23 @@ class Log(LogHandle):
     """
 
     _producer = Producer
-    _reader = LogReader
-    _consumer = Consumer
 
     _runner: Runner
 
-    def append(self, message: Text, *, after: int | None = None, operations: Iterable[Operation] = (), timeout: float | None = None) -> int:
-        """Appends a message, and returns its position. Concurrent appends have no order; use a `producer` for that.
+    def append(
+        self, message: Appendable, *, after: int | None = None, operations: Iterable[Operation] = (), timeout: float | None = None
+    ) -> int:
+        """Appends a value, a `NewMessage` or a `Message`, and returns its position. Concurrent appends have no order; a `producer` has.
 
         With `after`, raises `ConditionFailed` unless that is the position of the log's last message, or is 0 and the log never had
         a message. The error's `last_position` is then the actual position. `operations` are applied atomically with the append:
-        `Require`, `Put`, `Delete`, `Add` and `Advance`.
+        `Require`, `Put`, `Delete`, `Add`, `Advance` and `LogAppend`.
         """
         return self._runner.run(then(self._state.append([message], after, operations, timeout), lambda positions: positions.start))
 
     def append_batch(
         self,
-        messages: Iterable[Text],
+        messages: Iterable[Appendable],
         *,
         after: int | None = None,
         operations: Iterable[Operation] = (),
@@ -207,41 +309,6 @@ class Log(LogHandle):
         flush_at_child_exit()
         opening = ProducerState.open(self._runner.core, self.name, name, require, timeout, linger)
         return self._runner.run(then(opening, lambda state: self._producer(self._runner, state)))
-
-    def reader(
-        self,
-        start: LogStart = "beginning",
-        *,
-        messages_max: int = MESSAGES_MAX,
-        bytes_max: int = BYTES_MAX,
-        timeout: float | None = None,
-    ) -> LogReader:
-        """Returns a `LogReader` that starts at a position, a `datetime`, `"beginning"` or `"end"`. A missing log reads as empty.
-
-        A reader from `"end"` delivers every message that is appended after this call, which therefore sends a request. With asyncio,
-        it only starts the request: this client's later writes wait for the reply, and so do `await` and `async with` on the reader.
-
-        One read delivers at most `messages_max` messages with at most `bytes_max` bytes of values, but always at least one message.
-        `timeout` is the time after which a request raises `Unavailable` if the cluster is unreachable.
-        """
-        state = ReaderState(self._runner.core, self.name, read_start_of(start), messages_max, bytes_max, timeout)
-        reader = self._reader(self._runner, state)
-        if start == "end":
-            self._fix_end(state)
-        return reader
-
-    def _fix_end(self, state: ReaderState) -> None:
-        self._runner.run(state.fix_end())
-
-    def consumer(
-        self, name: Text, *, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX, timeout: float | None = None
-    ) -> Consumer:
-        """Opens a `Consumer` at its committed position, and fences the previous consumer of that name.
-
-        A new consumer starts at the beginning, and does not create the log. The limits and the timeout are those of `reader`.
-        """
-        opening = ConsumerState.open(self._runner.core, self.name, name, messages_max, bytes_max, timeout)
-        return self._runner.run(then(opening, lambda state: self._consumer(self._runner, state)))
 
     def status(self, *, timeout: float | None = None) -> LogStatus | None:
         """Returns the extent, retention and consumers of the log, or `None` if it does not exist."""
@@ -268,14 +335,6 @@ class Log(LogHandle):
         A consumer with unread messages gets `MessagesMissed`, even if the log is created again.
         """
         return self._runner.run(self._state.apply(DeleteLog(), timeout))
-
-    def move_consumer(self, name: Text, to: LogStart, *, timeout: float | None = None) -> None:
-        """Moves a consumer to a position, a `datetime`, `"beginning"` or `"end"`, and fences it if it is running."""
-        return self._runner.run(self._state.move_consumer(name, to, timeout))
-
-    def forget_consumer(self, name: Text, *, timeout: float | None = None) -> None:
-        """Deletes a consumer's stored position, if it exists, and fences the consumer if it is running."""
-        return self._runner.run(self._state.apply(ForgetCursor(CursorKind.CONSUMER, name), timeout))
 
     def forget_producer(self, name: Text, *, timeout: float | None = None) -> None:
         """Deletes a named producer's stored count, if it exists, and fences the producer if it is running."""

@@ -1,4 +1,4 @@
-"""Readers and consumers of logs. No I/O and no clock.
+"""Readers and consumers of a log, or of all logs under a prefix. No I/O and no clock.
 
 Requests run in the background and put their pages into the reader's buffer, so a caller can time out or be cancelled without losing
 anything. A reader has at most one ordinary read and one long poll outstanding. A page counts only if the reader is still where
@@ -7,16 +7,19 @@ its request started.
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 from ._codec import Malformed, Text, to_bytes
 from ._core import Core
 from ._frames import encode_body
-from ._log_batches import decode_batch, encode_batch
+from ._log_batches import decode_batch, encode_batch, list_of_messages
 from ._log_types import (
     UNRESOLVED,
     AdvanceCursor,
+    Appendable,
     AppendBatch,
     AtBeginning,
     AtEnd,
@@ -24,12 +27,14 @@ from ._log_types import (
     CursorKind,
     LogOperation,
     Message,
+    NamedBatch,
+    OpenAt,
     OpenCursor,
     ReadStart,
     StoredBatch,
 )
-from ._logs import key_operations, list_of_messages
-from ._messages import NO_SESSION, Certainty, Error, LogConsume, LogPage, LogRead, LogWrite, LogWritten
+from ._logs import LogState, split_operations
+from ._messages import NO_SESSION, Certainty, Error, LogConsume, LogPage, LogRead, LogWrite, LogWritten, PrefixPage, PrefixRead
 from ._process import current_process
 from ._steps import Flow, Signal, Undo, Wait
 from ._traffic import Lane
@@ -43,11 +48,14 @@ MESSAGES_MAX = 1000
 BYTES_MAX = 256 * 1024
 """The default limits on one delivery. They leave room for the results of its messages in one commit."""
 
+Read = LogRead | PrefixRead
+Page = LogPage | PrefixPage
+
 
 class Fetch:
     """One request for a page."""
 
-    def __init__(self, read: LogRead, wait: bool) -> None:
+    def __init__(self, read: Read, wait: bool) -> None:
         self.read = read
         self.wait = wait
         self.process = current_process()
@@ -69,16 +77,18 @@ class ReaderState:
     _error: HoldfastError | None
     """The failure of a request, until a caller takes it."""
 
-    def __init__(self, core: Core, log: bytes, start: ReadStart, messages_max: int, bytes_max: int, timeout: float | None) -> None:
+    def __init__(self, core: Core, read: Read, messages_max: int, bytes_max: int, timeout: float | None) -> None:
         check_limits(messages_max, bytes_max)
         self._core = core
-        self._log = log
+        self._page_kind: type[Any] = LogPage if isinstance(read, LogRead) else PrefixPage
         self._messages_max = messages_max
         self._bytes_max = bytes_max
         self._timeout = timeout
         self._ready: deque[Message] = deque()
-        self._batches: deque[tuple[int, StoredBatch]] = deque()
+        self._batches: deque[tuple[int, StoredBatch | NamedBatch]] = deque()
         """The batches that are not decoded yet, each with the start of its page."""
+        self._decoded: object = None
+        """The entry of `_batches` that was decoded last."""
         self._page_batches = 0
         """The number of batches in the last page."""
         self._fetches: dict[bool, Fetch] = {}
@@ -87,7 +97,7 @@ class ReaderState:
         """The error that all later calls raise: a consumer was fenced, or its commit has failed."""
         self._changed = Signal()
         self._closed = Signal()
-        self._begin(start)
+        self._begin(read)
 
     def close(self) -> None:
         """Cancels the requests, and wakes the waiting callers. Safe to call from a finalizer."""
@@ -141,12 +151,13 @@ class ReaderState:
 
     def skip_missed(self) -> None:
         if self._has_missed:
-            self._begin(AtBeginning())
+            self._begin(self._read.skipping_missed())
 
-    def _begin(self, start: ReadStart) -> None:
+    def _begin(self, read: Read) -> None:
+        start = read.start
         self.position = start.position if isinstance(start, AtPosition) else 0 if isinstance(start, AtBeginning) else UNRESOLVED
         """The position from which a new reader continues after the delivered messages."""
-        self._read = LogRead(self._log, 0, start, False)
+        self._read = read
         """The request for the next page. Compare it by identity, because starts of different kinds can be equal tuples."""
         self._next = 0
         """The position after the last page; 0 before the first."""
@@ -199,12 +210,17 @@ class ReaderState:
     def _fill(self) -> bool:
         """Decodes batches until a message is ready. Returns whether one is."""
         while not self._ready and self._batches:
-            start, batch = self._batches[0]
+            first, batch = entry = self._batches[0]
+            # The position skips the delivered messages if an interrupt has left their batch in the buffer. It must not apply to other
+            # batches, because a restored log can have the same positions as another log under the prefix.
+            if entry is self._decoded:
+                first = max(first, self.position)
+            self._decoded = entry
             try:
-                # The position skips the delivered messages if an interrupt has left their batch in the buffer.
-                self._ready.extend(decode_batch(batch, max(start, self.position)))
+                self._ready.extend(decode_batch(batch, first))
             except Malformed as fault:
-                problem = f"protocol error: invalid batch at position {batch.position} of the log {self._log!r}: {fault}"
+                log = batch.log if isinstance(batch, NamedBatch) else self._read[0]
+                problem = f"protocol error: invalid batch at position {batch.position} of the log {log!r}: {fault}"
                 raise HoldfastError(problem, Code.BAD_FRAME) from None
             self._batches.popleft()
         return bool(self._ready)
@@ -248,12 +264,12 @@ class ReaderState:
         # Only the first attempt is a long poll. A retry that waited again at another node would exceed the deadline.
         attempts, retry = iter([self._request(fetch.read._replace(wait=fetch.wait))]), self._request(fetch.read)
         lane, hold = (Lane.WATCH, WAIT_SECONDS) if fetch.wait else (None, 0.0)
-        answer: None | LogPage | HoldfastError = None
+        answer: None | Page | HoldfastError = None
         try:
             self._check_open()
             until = self._core.until(self._timeout)
             answer, _ = yield from self._core.exchange(
-                lambda: next(attempts, retry), until, LogPage, lane=lane, cancel=fetch.cancel, hold_seconds=hold
+                lambda: next(attempts, retry), until, self._page_kind, lane=lane, cancel=fetch.cancel, hold_seconds=hold
             )
         except HoldfastError as error:
             answer = error
@@ -262,37 +278,63 @@ class ReaderState:
             fetch.done.notify()
         if isinstance(answer, Fenced):
             self._end(answer)
-        elif fetch.read is self._read and isinstance(answer, LogPage):
+        elif fetch.read is self._read and isinstance(answer, Page):
             fetch.is_caught_up = not answer.batches and not answer.more
             self._add(answer)
         elif fetch.read is self._read and isinstance(answer, HoldfastError) and fetch.is_awaited:
             self._error = answer
         self._changed.notify()
 
-    def _request(self, read: LogRead) -> LogRead | LogConsume:
+    def _request(self, read: Read) -> Read | LogConsume:
         return read
 
     def _end(self, error: HoldfastError) -> None:
         self._failure = self._failure or error
         self._changed.notify()
 
-    def _add(self, page: LogPage) -> None:
+    def _add(self, page: Any) -> None:
         if not self._ready and not self._batches:
             self.position = page.start if page.batches else page.next
         self._batches.extend((page.start, batch) for batch in page.batches)
-        if (page.id, page.next) != (self._read.id, self._next):
-            self._read = LogRead(self._log, page.id, AtPosition(page.next), False)
+        if (following := self._read.after(page)) != self._read or not self._next:
+            self._read = following
         self._next, self._has_more, self._page_batches = page.next, page.more, len(page.batches)
         self._error, self._has_missed, self._has_prefetched = None, False, False
+
+
+class BoundedReaderState(ReaderState):
+    """A reader that ends before a position or a time, or at the end that the logs have when it first catches up."""
+
+    def __init__(self, core: Core, read: Read, before: int | None, until_ms: int | None, timeout: float | None) -> None:
+        super().__init__(core, read, MESSAGES_MAX, BYTES_MAX, timeout)
+        self._before = float("inf") if before is None else before
+        self._until_ms = float("inf") if until_ms is None else until_ms
+        self._has_ended = False
+
+    def next_within_bounds(self) -> Flow[list[Message]]:
+        """Returns the next messages, or none once the reader has ended."""
+        while not self._has_ended and not self._fill():
+            self._check_usable()
+            if not self._has_more or (self._next and self._next >= self._before):
+                return []
+            self._raise_error()
+            yield from self._pause(self._fetch(wait=False), float("inf"))
+        if self._has_ended:
+            return []
+        taken = self._take(self._messages_max)
+        within = list(itertools.takewhile(lambda message: message.position < self._before and message.time_ms < self._until_ms, taken))
+        self._has_ended = len(within) < len(taken)
+        return within
 
 
 class ConsumerState(ReaderState):
     """A reader whose position the cluster stores in a cursor."""
 
     def __init__(
-        self, core: Core, log: bytes, name: bytes, opened: LogWritten, messages_max: int, bytes_max: int, timeout: float | None
+        self, core: Core, log: LogState, name: bytes, opened: LogWritten, messages_max: int, bytes_max: int, timeout: float | None
     ) -> None:
-        super().__init__(core, log, AtPosition(opened.number), messages_max, bytes_max, timeout)
+        super().__init__(core, log.first_read(AtPosition(opened.number)), messages_max, bytes_max, timeout)
+        self._log = log.name
         self._name = name
         self._epoch = opened.revision
         self._sequence = 0
@@ -300,25 +342,37 @@ class ConsumerState(ReaderState):
         self._is_committing = False
 
     @classmethod
-    def open(cls, core: Core, log: bytes, name: Text, messages_max: int, bytes_max: int, timeout: float | None) -> Flow[ConsumerState]:
+    def open(
+        cls, core: Core, log: LogState, name: Text, start: ReadStart, messages_max: int, bytes_max: int, timeout: float | None
+    ) -> Flow[ConsumerState]:
         check_limits(messages_max, bytes_max)  # Invalid limits must raise before the open fences the previous consumer.
         cursor = to_bytes(name)
-        write = LogWrite(NO_SESSION, (), [LogOperation(log, OpenCursor(CursorKind.CONSUMER, cursor))])
+        try:
+            position = yield from log.position_of(start, timeout)
+        except MessagesMissed:
+            position = 1  # Only a new consumer misses those messages, and this position reports them to it.
+        action = OpenAt(cursor, position) if position else OpenCursor(CursorKind.CONSUMER, cursor)
+        write = LogWrite(NO_SESSION, (), [LogOperation(log.name, action)])
         opened = yield from core.call(lambda: write, core.until(timeout), LogWritten)
         return cls(core, log, cursor, opened, messages_max, bytes_max, timeout)
 
-    def commit(self, operations: Iterable[Operation], appends: Mapping[Text, Iterable[Text]], timeout: float | None) -> Flow[None]:
+    def commit(
+        self, operations: Iterable[Operation], appends: Mapping[Text, Iterable[Appendable]], position: int | None, timeout: float | None
+    ) -> Flow[None]:
         # Iterate before the call starts, because the application's generator must not run inside the client.
         batches = {log: list_of_messages(values) for log, values in appends.items()}
         actions = [LogOperation(log, AppendBatch(None, encode_batch(values))) for log, values in batches.items() if values]
-        return self._commit(key_operations(operations), actions, timeout)
+        on_keys, on_logs = split_operations(operations)
+        return self._commit(on_keys, actions + on_logs, position, timeout)
 
-    def _commit(self, operations: list[Operation], appends: list[LogOperation], timeout: float | None) -> Flow[None]:
+    def _commit(self, operations: list[Operation], appends: list[LogOperation], position: int | None, timeout: float | None) -> Flow[None]:
         self._check_usable()
         self._check_open()
         if self._is_committing:
             raise RuntimeError("another commit of this consumer is in progress")
-        advance = AdvanceCursor(CursorKind.CONSUMER, self._name, self._epoch, self._sequence, self.position)
+        position = self.position if position is None else position
+        check(0 <= position <= self.position, f"cannot commit the position {position}: the consumer has only reached {self.position}")
+        advance = AdvanceCursor(CursorKind.CONSUMER, self._name, self._epoch, self._sequence, position)
         write = LogWrite(NO_SESSION, operations, [LogOperation(self._log, advance), *appends])
         encode_body(write)  # An invalid argument must not count as a commit with an unknown outcome.
         yield Undo(lambda: self._end(error_of(Error(Code.SHUTTING_DOWN, Certainty.UNKNOWN, "a commit was cancelled; reopen the consumer"))))
@@ -330,8 +384,8 @@ class ConsumerState(ReaderState):
             raise
         self._sequence, self._is_committing = self._sequence + 1, False
 
-    def _request(self, read: LogRead) -> LogConsume:
-        return LogConsume(read, self._name, self._epoch)
+    def _request(self, read: Read) -> Read | LogConsume:
+        return read.by_consumer(self._name, self._epoch)
 
     def _check_usable(self) -> None:
         if not self._process.is_current():

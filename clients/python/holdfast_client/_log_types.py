@@ -1,28 +1,79 @@
 """The data types of logs. A start's position in its union is its tag in the protocol.
 
-The actions that restore a log, or that open a consumer at a position, are missing, because only the CLI uses them.
+The actions that restore a log are missing, because only the CLI uses them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import IntEnum
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, Self
 
 from ._codec import Codec, Text, list_of, one_of, record_of, u32, u64
 
 POSITION_MAX = 2**64 - 1
 
+Headers = tuple[tuple[str, bytes], ...]
+
 
 class Message(NamedTuple):
-    """A message of a log, delivered by a `LogReader` or a `Consumer`."""
+    """A message of a log, delivered by a `LogReader` or a `Consumer`. Appending it to a log copies its value, key and headers.
+
+    It unpacks and compares as the tuple `(position, time_ms, value)`.
+    """
 
     position: int
     """The position that the cluster has assigned. Positions rise, and have gaps."""
     time_ms: int
     """When the cluster stored the message, in milliseconds since the Unix epoch."""
     value: bytes
+
+    @property
+    def key(self) -> bytes | None:
+        """The message's key, or `None` if it has none. An empty key differs from none."""
+        return None
+
+    @property
+    def headers(self) -> Headers:
+        """The name and the value of each header, in order. Names may repeat."""
+        return ()
+
+    @property
+    def log(self) -> bytes | None:
+        """The name of the message's log if it was read through a `LogPrefix`, and otherwise `None`."""
+        return None
+
+
+class DetailedMessage(Message):
+    """A message with a key, headers or the name of its log. Only this class has instance attributes, which keeps plain messages cheap."""
+
+    key: bytes | None = None
+    headers: Headers = ()
+    log: bytes | None = None
+
+    def __repr__(self) -> str:
+        fields = {**self._asdict(), **vars(self)}
+        return f"Message({', '.join(f'{name}={value!r}' for name, value in fields.items())})"
+
+    def __replace__(self, **fields: Any) -> Self:
+        replaced = type(self)(*Message(*self)._replace(**fields))
+        vars(replaced).update(vars(self))
+        return replaced
+
+    _replace = __replace__
+
+
+class NewMessage(NamedTuple):
+    """A message to append, with a key or headers. `headers` is a mapping, or a list of pairs in which names may repeat."""
+
+    value: Text
+    key: Text | None = None
+    headers: Mapping[str, Text] | Sequence[tuple[str, Text]] = ()
+
+
+Appendable = Text | NewMessage | Message
+"""A message to append: a plain value, a `NewMessage`, or a `Message` that was read."""
 
 
 class LogRetention(NamedTuple):
@@ -42,6 +93,8 @@ class ConsumerStatus(NamedTuple):
     """The number of retained messages from that position on."""
     missed: bool = False
     """Whether messages that the consumer had not committed were discarded. Its next read raises `MessagesMissed`."""
+    lag_ms: u64 = 0
+    """The age of the oldest retained message that the consumer has not committed, or 0 if there is none."""
 
 
 class ProducerStatus(NamedTuple):
@@ -72,9 +125,11 @@ class LogStatus(NamedTuple):
     consumers: Sequence[ConsumerStatus]
 
 
-_CONSUMER_V10 = record_of(ConsumerStatus, missed=Codec(lambda out, missed: None, lambda reader: False))
+_CONSUMER_V10 = record_of(
+    ConsumerStatus, missed=Codec(lambda out, missed: None, lambda reader: False), lag_ms=Codec(lambda out, lag_ms: None, lambda reader: 0)
+)
 LogStatusV10 = Annotated[LogStatus, record_of(LogStatus, consumers=list_of(_CONSUMER_V10))]
-"""A status from a node with protocol version 10, which does not report `missed`."""
+"""A status from a node with protocol version 10, which reports neither `missed` nor `lag_ms`."""
 
 
 class Fingerprint(NamedTuple):
@@ -100,6 +155,15 @@ class StoredBatch(NamedTuple):
     data: bytes
 
 
+class NamedBatch(NamedTuple):
+    """A `StoredBatch` with the name of its log."""
+
+    log: bytes
+    position: u64
+    time_ms: u64
+    data: bytes
+
+
 class AtBeginning(NamedTuple):
     pass
 
@@ -116,26 +180,39 @@ class AtEnd(NamedTuple):
     pass
 
 
-ReadStart = AtBeginning | AtPosition | AtTime | AtEnd
+class Last(NamedTuple):
+    """A start before the last `count` messages of a log, or at its beginning if it retains fewer."""
 
-LogStart = int | datetime | Literal["beginning", "end"]
-"""A place in a log: a position, the first message at or after a time, the oldest retained message, or after the last message."""
+    count: u64  # type: ignore[assignment]
+
+
+ReadStart = AtBeginning | AtPosition | AtTime | AtEnd | Last
+
+LogStart = int | datetime | Last | Literal["beginning", "end"]
+"""A place in a log: a position, the first message at or after a time, the last messages, the oldest retained message, or the end."""
 
 
 UNRESOLVED = POSITION_MAX
-"""The position of a reader that starts at a time or at the end, until a node has told it where that is."""
+"""The position of a reader that starts at a time, at the last messages or at the end, until a node has told it where that is."""
+
+
+def time_ms_of(time: datetime) -> int:
+    return max(0, round(time.timestamp() * 1000))
 
 
 def read_start_of(start: LogStart) -> ReadStart:
     if isinstance(start, datetime):
-        return AtTime(max(0, round(start.timestamp() * 1000)))
+        return AtTime(time_ms_of(start))
+    if isinstance(start, Last) and isinstance(start.count, int) and 0 <= start.count <= POSITION_MAX:
+        return start
     if isinstance(start, int) and 0 <= start < POSITION_MAX:
         return AtPosition(start)
     if start in ("beginning", "end"):
         return AtBeginning() if start == "beginning" else AtEnd()
     if start == UNRESOLVED:
         raise ValueError(f"{start} is not a valid start: it is the position of a reader that has not found its start yet")
-    raise ValueError(f'a start must be a position between 0 and {POSITION_MAX - 1}, a datetime, "beginning" or "end", not {start!r}')
+    expected = f'a position between 0 and {POSITION_MAX - 1}, a datetime, Last(count) with a count of at least 0, "beginning" or "end"'
+    raise ValueError(f"a start must be {expected}, not {start!r}")
 
 
 class CursorKind(IntEnum):
@@ -195,7 +272,14 @@ class Limit(NamedTuple):
     size_bytes: u64 | None
 
 
-LogAction = AppendBatch | OpenCursor | AdvanceCursor | MoveConsumer | ForgetCursor | Trim | DeleteLog | SaveFingerprint | Limit
+class OpenAt(NamedTuple):
+    """Opens a consumer. Only a new one starts at `position`."""
+
+    name: Text
+    position: u64
+
+
+LogAction = AppendBatch | OpenCursor | AdvanceCursor | MoveConsumer | ForgetCursor | Trim | DeleteLog | SaveFingerprint | Limit | OpenAt
 _ACTIONS = one_of(
     {
         0: AppendBatch,
@@ -207,6 +291,7 @@ _ACTIONS = one_of(
         7: DeleteLog,
         12: SaveFingerprint,
         13: Limit,
+        14: OpenAt,
     }
 )
 

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from enum import Enum
 from typing import Final
 
 from ._calls import Writes, check_deletes
 from ._codec import Text, to_bytes
 from ._core import Core, then
-from ._log_batches import encode_batch
+from ._log_batches import encode_batch, list_of_messages
 from ._log_types import (
     POSITION_MAX,
+    Appendable,
     AppendBatch,
+    AtBeginning,
     AtEnd,
     AtPosition,
-    AtTime,
     Limit,
     LogAction,
     LogOperation,
@@ -23,12 +24,24 @@ from ._log_types import (
     LogStatus,
     MoveConsumer,
     ProducerStatus,
+    ReadStart,
     StoredProducer,
     read_start_of,
 )
-from ._messages import LogDescriptions, LogList, LogPage, LogProducerList, LogProducers, LogRead, LogStatuses, LogWrite, LogWritten
+from ._messages import (
+    LogDescriptions,
+    LogList,
+    LogPage,
+    LogProducerList,
+    LogProducers,
+    LogRead,
+    LogStatuses,
+    LogWrite,
+    LogWritten,
+    PrefixRead,
+)
 from ._steps import Flow
-from ._transactions import Add, Advance, Delete, Operation, Put, Require
+from ._transactions import Add, Advance, Delete, LogAppend, Operation, Put, Require
 from ._types import KeyRange, Keys, range_of
 from .errors import check
 
@@ -50,11 +63,16 @@ class LogState:
         self._core = core
         self._writes = writes
 
-    def append(self, values: Iterable[Text], after: int | None, operations: Iterable[Operation], timeout: float | None) -> Flow[range]:
+    def first_read(self, start: ReadStart) -> LogRead | PrefixRead:
+        return LogRead(self.name, 0, start, False)
+
+    def append(
+        self, values: Iterable[Appendable], after: int | None, operations: Iterable[Operation], timeout: float | None
+    ) -> Flow[range]:
         # Iterate before the call starts, because the application's generator must not run inside the client.
         batch = list_of_messages(values)
         check(bool(batch), "append_batch needs at least one message")
-        write = self._write(AppendBatch(after, encode_batch(batch)), key_operations(operations), timeout)
+        write = self._write(AppendBatch(after, encode_batch(batch)), operations, timeout)
         return then(write, lambda written: range(written.number, written.number + len(batch)))
 
     def status(self, timeout: float | None) -> Flow[LogStatus | None]:
@@ -75,20 +93,39 @@ class LogState:
             Limit(None if age is KEEP else round((age or 0) * 1000), None if size_bytes is KEEP else size_bytes or 0), timeout
         )
 
+    def position_of(self, start: ReadStart, timeout: float | None) -> Flow[int]:
+        """The number that stands for a start in a write of a consumer's position."""
+        read = self.first_read(start)
+        if isinstance(start, AtPosition):
+            return start.position
+        if isinstance(start, (AtBeginning, AtEnd)):
+            return 0 if isinstance(start, AtBeginning) else POSITION_MAX
+        page = yield from self._core.call(lambda: read, self._core.until(timeout), LogPage)
+        return page.start if page.batches else page.next
+
     def move_consumer(self, name: Text, to: LogStart, timeout: float | None) -> Flow[None]:
-        start = read_start_of(to)
-        if isinstance(start, AtTime):
-            read = LogRead(self.name, 0, start, False)
-            page = yield from self._core.call(lambda: read, self._core.until(timeout), LogPage)
-            start = AtPosition(page.start if page.batches else page.next)
-        position = start.position if isinstance(start, AtPosition) else POSITION_MAX if isinstance(start, AtEnd) else 0
+        position = yield from self.position_of(read_start_of(to), timeout)
         yield from self.apply(MoveConsumer(name, position), timeout)
 
     def apply(self, action: LogAction, timeout: float | None) -> Flow[None]:
         yield from self._write(action, (), timeout)
 
-    def _write(self, action: LogAction, operations: Sequence[Operation], timeout: float | None) -> Flow[LogWritten]:
-        return self._writes.write(lambda origin: LogWrite(origin, operations, [LogOperation(self.name, action)]), timeout, LogWritten)
+    def _write(self, action: LogAction, operations: Iterable[Operation], timeout: float | None) -> Flow[LogWritten]:
+        on_keys, appends = split_operations(operations)
+        on_logs = [LogOperation(self.name, action), *appends]
+        return self._writes.write(lambda origin: LogWrite(origin, on_keys, on_logs), timeout, LogWritten)
+
+
+class PrefixState(LogState):
+    """All logs under a prefix. Its `name` is that of the empty log that stores the prefix's consumers."""
+
+    def __init__(self, core: Core, writes: Writes, prefix: Text) -> None:
+        self.prefix = to_bytes(prefix)
+        super().__init__(core, writes, self.prefix + b"*")
+
+    def first_read(self, start: ReadStart) -> PrefixRead:
+        check(isinstance(start, (AtBeginning, AtPosition, AtEnd)), 'a start in a prefix must be a position, "beginning" or "end"')
+        return PrefixRead(self.prefix, start)
 
 
 def list_logs(core: Core, names: Keys, timeout: float | None) -> Flow[list[LogStatus]]:
@@ -113,17 +150,16 @@ def list_producers(core: Core, log: bytes, names: KeyRange, timeout: float | Non
         names = names.after(page.producers[-1].name)
 
 
-def list_of_messages(values: Iterable[Text]) -> list[bytes]:
-    if isinstance(values, (str, bytes, bytearray, memoryview)):
-        raise TypeError(f"expected a list of messages, not one {type(values).__name__}")
-    return list(map(to_bytes, values))
-
-
-def key_operations(operations: Iterable[Operation]) -> list[Operation]:
-    """Checks that the transaction operations may be part of a write of a log."""
-    given = list(operations)
-    for operation in given:
-        problem = f"a write of a log can have Require, Put, Delete, Add and Advance operations, but not {type(operation).__name__}"
+def split_operations(operations: Iterable[Operation]) -> tuple[list[Operation], list[LogOperation]]:
+    """Checks that transaction operations may be part of a write of logs. Returns those on keys, and the appends as log operations."""
+    on_keys: list[Operation] = []
+    appends: list[LogOperation] = []
+    for operation in operations:
+        if isinstance(operation, LogAppend):
+            appends.append(LogOperation(operation.log, AppendBatch(operation.after, operation.batch)))
+            continue
+        problem = f"a write of a log can have Require, Put, Delete, Add, Advance and LogAppend, but not {type(operation).__name__}"
         check(isinstance(operation, (Require, Put, Delete, Add, Advance)), problem)
-    check_deletes(given)
-    return given
+        on_keys.append(operation)
+    check_deletes(on_keys)
+    return on_keys, appends

@@ -8,8 +8,25 @@ from typing import Annotated, Any, NamedTuple
 
 from . import _types
 from ._codec import Text, number_extension, u8, u16, u32, u64, u128
-from ._log_types import Limit, LogOperation, LogStatus, LogStatusV10, ReadStart, SaveFingerprint, StoredBatch, StoredProducer
-from ._transactions import Operation, Result, compares_counter
+from ._log_batches import has_metadata
+from ._log_types import (
+    AppendBatch,
+    AtBeginning,
+    AtPosition,
+    Last,
+    Limit,
+    LogAction,
+    LogOperation,
+    LogStatus,
+    LogStatusV10,
+    NamedBatch,
+    OpenAt,
+    ReadStart,
+    SaveFingerprint,
+    StoredBatch,
+    StoredProducer,
+)
+from ._transactions import Operation, Result, need_version_11
 from ._types import ChangePosition, Consistency, ConsumerOffset, EventKind, Item, Items, KeyChange, KeyRange, Keys
 
 VERSION_MIN = 10
@@ -37,13 +54,17 @@ def kind_of(message: type) -> int:
 
 def version_of(message: Any) -> int:
     """The lowest protocol version that supports a request."""
-    if isinstance(message, (LogConsume, LogProducers)):
+    if isinstance(message, (LogConsume, LogProducers, PrefixRead)) or (isinstance(message, LogRead) and isinstance(message.start, Last)):
         return 11
-    if isinstance(message, (Transaction, Append, LogWrite)) and compares_counter(message.operations):
+    if isinstance(message, (Transaction, Append, LogWrite)) and need_version_11(message.operations):
         return 11
-    if isinstance(message, LogWrite) and any(isinstance(each.action, (SaveFingerprint, Limit)) for each in message.log_operations):
+    if isinstance(message, LogWrite) and any(_is_of_version_11(each.action) for each in message.log_operations):
         return 11
     return VERSION_MIN
+
+
+def _is_of_version_11(action: LogAction) -> bool:
+    return has_metadata(action.batch) if isinstance(action, AppendBatch) else isinstance(action, (SaveFingerprint, Limit, OpenAt))
 
 
 class Certainty(IntEnum):
@@ -349,6 +370,15 @@ class LogRead(NamedTuple):
     start: ReadStart
     wait: bool
 
+    def after(self, page: LogPage) -> LogRead:
+        return LogRead(self.log, page.id, AtPosition(page.next), False)
+
+    def skipping_missed(self) -> LogRead:
+        return LogRead(self.log, 0, AtBeginning(), False)
+
+    def by_consumer(self, name: Text, epoch: int) -> LogConsume:
+        return LogConsume(self, name, epoch)
+
 
 @_message(0x62)
 class LogList(NamedTuple):
@@ -366,6 +396,32 @@ class LogConsume(NamedTuple):
 class LogProducers(NamedTuple):
     log: Text
     names: KeyRange
+
+
+class ConsumerEpoch(NamedTuple):
+    name: Text
+    epoch: u64
+
+
+@_message(0x68)
+class PrefixRead(NamedTuple):
+    """It has the methods of `LogRead`, so that one reader serves both."""
+
+    prefix: Text
+    start: ReadStart
+    wait: bool = False
+    skip: bool = False
+    token: bytes = b""
+    consumer: ConsumerEpoch | None = None
+
+    def after(self, page: PrefixPage) -> PrefixRead:
+        return PrefixRead(self.prefix, AtPosition(page.next), token=page.token)
+
+    def skipping_missed(self) -> PrefixRead:
+        return self._replace(skip=True)
+
+    def by_consumer(self, name: Text, epoch: int) -> PrefixRead:
+        return self._replace(consumer=ConsumerEpoch(name, epoch))
 
 
 # Responses.
@@ -683,6 +739,15 @@ class LogDescriptions(NamedTuple):
 class LogProducerList(NamedTuple):
     more: bool
     producers: Sequence[StoredProducer]
+
+
+@_message(0xE6)
+class PrefixPage(NamedTuple):
+    start: u64
+    next: u64
+    more: bool
+    token: bytes
+    batches: Sequence[NamedBatch]
 
 
 @_message(0xFF)

@@ -8,7 +8,7 @@ from ._codec import Text, to_bytes
 from ._core import BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN, Core
 from ._messages import Certainty, Error
 from ._steps import Flow, Wait
-from ._transactions import Condition, Delete, ModRevision, Operation, Put, PutNumbered, Require, puts_numbered
+from ._transactions import Condition, Delete, LogAppend, ModRevision, Operation, Put, PutNumbered, Require
 from ._types import EVERYTHING, Consistency, Keys, Order, range_of
 from .errors import Code, Compacted, ConditionFailed, HoldfastError, error_of
 
@@ -74,15 +74,19 @@ class OptimisticTxnState:
         self._written[key] = Delete(key) if value is None else Put(key, to_bytes(value), life)
 
     def put_numbered(self, prefix: Text, value: Text, life: int) -> None:
+        self.add(PutNumbered(to_bytes(prefix), to_bytes(value), life))
+
+    def add(self, addition: PutNumbered | LogAppend) -> None:
+        """Buffers a write that the transaction's reads do not see."""
         self._retry_operations = []
-        self._numbered.append(PutNumbered(to_bytes(prefix), to_bytes(value), life))
+        self._additions.append(addition)
 
     def commit(self) -> Flow[bool]:
         until, is_invalidated = self._retry_deadline(), self._is_invalidated
-        if (self._written or self._numbered) and not is_invalidated:
+        if (self._written or self._additions) and not is_invalidated:
             # Check the read set with `Require` instead of `If`. An `If` has a result, which the node would have to reconstruct from
             # history when the commit is retried.
-            self._retry_operations = [*map(Require, self._seen), *self._written.values(), *self._numbered]
+            self._retry_operations = [*map(Require, self._seen), *self._written.values(), *self._additions]
             self._may_have_applied = False
         self._begin()
         is_stored = not is_invalidated and (yield from self._store(self._retry_operations))
@@ -96,9 +100,9 @@ class OptimisticTxnState:
     def _store(self, operations: list[Operation]) -> Flow[bool]:
         if not operations:
             return True
-        if self._may_have_applied and puts_numbered(operations):
-            # A numbered put need not change what the transaction has read, so the conditions cannot detect the earlier attempt.
-            problem = "an earlier commit got no response, and is not resent because it could create its numbered keys twice"
+        if self._may_have_applied and any(isinstance(operation, (PutNumbered, LogAppend)) for operation in operations):
+            # Such a write need not change what the transaction has read, so the conditions cannot detect the earlier attempt.
+            problem = "an earlier commit got no response, and is not resent because it could store its numbered keys or messages twice"
             raise error_of(Error(Code.TIMEOUT, Certainty.UNKNOWN, problem))
         may_have_applied_before, self._may_have_applied = self._may_have_applied, True
         try:
@@ -124,7 +128,7 @@ class OptimisticTxnState:
             return (yield from read)
         except BaseException as error:
             self._until = None
-            if self._written or self._numbered or isinstance(error, Compacted):
+            if self._written or self._additions or isinstance(error, Compacted):
                 self._begin()
                 self._is_invalidated = True
             raise
@@ -137,7 +141,7 @@ class OptimisticTxnState:
         self._revision = 0
         self._seen: dict[Condition, None] = {}
         self._written: dict[bytes, Operation] = {}
-        self._numbered: list[PutNumbered] = []
+        self._additions: list[PutNumbered | LogAppend] = []
         self._is_invalidated = False
 
     def _back_off(self, until: float) -> Flow[None]:

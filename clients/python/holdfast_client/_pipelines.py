@@ -10,10 +10,9 @@ from typing import Any, NamedTuple, cast
 from . import _messages as messages
 from ._batches import Part
 from ._calls import Expected, Writes, delete_builder, expect_of, numbers_of, transaction_builder
-from ._codec import Text, to_bytes
+from ._codec import Text, new_record, to_bytes
 from ._core import Core
 from ._frames import Body, encode_body
-from ._layouts import new_record
 from ._messages import NO_SESSION, Certainty, Error
 from ._steps import Flow
 from ._transactions import Add, Operation, Put, PutNumbered

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ._codec import Text, to_bytes
-from ._log_batches import checksum_with_message
+from ._log_batches import checksum_with_message, message_of
+from ._log_types import Appendable
 from .errors import Code, ConditionFailed
 
 
@@ -20,8 +20,8 @@ class Resumption:
     def is_complete(self) -> bool:
         return self._count >= self._stored_count
 
-    def skip(self, message: Text) -> None:
-        self.checksum = checksum_with_message(self.checksum, to_bytes(message))
+    def skip(self, message: Appendable) -> None:
+        self.checksum = checksum_with_message(self.checksum, message_of(message))
         self._count += 1
 
     def verify(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from . import _messages as messages
-from ._log_types import AdvanceCursor, OpenCursor, Trim
+from ._log_types import AdvanceCursor, OpenAt, OpenCursor, Trim
 from ._messages import Certainty, Error
 from ._steps import Unreachable
 from ._traffic import READS
@@ -92,7 +92,7 @@ def is_safe_to_retry(message: Any) -> bool:
 
 def _is_idempotent(write: messages.LogWrite) -> bool:
     kinds = [type(operation.action) for operation in write.log_operations]
-    return kinds[0] is AdvanceCursor or (not write.operations and {OpenCursor, Trim}.issuperset(kinds))
+    return kinds[0] is AdvanceCursor or (not write.operations and {OpenCursor, OpenAt, Trim}.issuperset(kinds))
 
 
 def call_failure(message: Any, answer: Error, may_have_applied: bool) -> HoldfastError:

@@ -48,6 +48,7 @@ STATE_READS = frozenset(
         messages.LogList,
         messages.LogConsume,
         messages.LogProducers,
+        messages.PrefixRead,
     }
 )
 """The requests that read the replicated state, which any node can serve."""

@@ -10,6 +10,8 @@ from enum import IntEnum
 from typing import Any, NamedTuple, NoReturn, Self
 
 from ._codec import Text, i64, u64
+from ._log_batches import encode_batch, list_of_messages
+from ._log_types import Appendable
 from ._types import EVERYTHING, Consistency, Filter, Items, KeyRange, Keys, Order, Scan
 
 OPERATION_BYTES = 48
@@ -306,7 +308,26 @@ class PutNumbered(NamedTuple):
     life: u64 = 0
 
 
-Operation = If | Require | Put | Delete | Add | Read | PutSequential | Advance | PutNumbered
+class _LogAppendFields(NamedTuple):
+    log: Text
+    after: u64 | None
+    batch: bytes
+
+
+class LogAppend(_LogAppendFields):
+    """A transaction operation that appends at least one message to a log, like `Log.append_batch`. Its result is `Appended`.
+
+    With `after`, the transaction aborts with `ConditionFailed` unless that is the position of the log's last message, or is 0 and the
+    log never had a message. The transaction can have at most 16 `If` operations, and no `PutSequential` or `PutNumbered`.
+    """
+
+    def __new__(cls, log: Text, messages: Iterable[Appendable], after: int | None = None) -> Self:
+        if not (given := list_of_messages(messages)):
+            raise ValueError(f"the append to the log {log!r} needs at least one message")
+        return super().__new__(cls, log, after, encode_batch(given))
+
+
+Operation = If | Require | Put | Delete | Add | Read | PutSequential | Advance | LogAppend | PutNumbered
 
 
 def flatten(operations: Iterable[Operation]) -> Iterator[Operation]:
@@ -317,11 +338,11 @@ def flatten(operations: Iterable[Operation]) -> Iterator[Operation]:
             yield from flatten((*operation.then, *operation.otherwise))
 
 
-def compares_counter(operations: Iterable[Operation]) -> bool:
-    """Whether one of the operations has a `Counter` condition."""
+def need_version_11(operations: Iterable[Operation]) -> bool:
+    """Whether one of the operations is a `LogAppend`, or has a `Counter` condition."""
     for operation in flatten(operations):
         conditions = operation.conditions if isinstance(operation, If) else operation if isinstance(operation, Require) else ()
-        if CounterIs in map(type, conditions):
+        if type(operation) is LogAppend or CounterIs in map(type, conditions):
             return True
     return False
 
@@ -377,4 +398,11 @@ class Created(NamedTuple):
     key: bytes
 
 
-Result = Done | Decided | DeletedCount | Added | Found | Created
+class Appended(NamedTuple):
+    """The result of a `LogAppend` operation: the positions of its first and its last message."""
+
+    first: u64
+    last: u64
+
+
+Result = Done | Decided | DeletedCount | Added | Found | Created | Appended

@@ -12,8 +12,8 @@ from contextlib import suppress
 
 from . import _messages as messages
 from ._calls import RangeStream, Stream
+from ._codec import new_record
 from ._core import Core
-from ._layouts import new_record
 from ._messages import Certainty, Error, Events
 from ._process import current_process
 from ._steps import Flow, Signal, Wait

@@ -1,7 +1,8 @@
 """The asyncio client: `Client` has the same methods as `holdfast_client.Client`.
 
 Await the methods that send a request, and use `async for` and `async with`. The methods `range`, `history`, `locks`,
-`observe`, `mirror`, `log`, `reader`, `draft`, `pipeline`, `lock` and `campaign` return their object directly and are not awaited.
+`observe`, `mirror`, `log`, `log_prefix`, `reader`, `messages`, `draft`, `pipeline`, `lock` and `campaign` return their object directly
+and are not awaited.
 
 Tasks share the connections to a node. Cancelling a call does not affect other calls. A cancelled write is discarded if it
 was not sent yet, and may otherwise still take effect. A cancelled acquire is withdrawn, and iterators keep their progress.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
@@ -19,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 from . import _client as threads
 from . import _log_client as logs
 from ._calls import Writes
-from ._codec import Text
 from ._elections import Leader, LeadershipState
 from ._handles import (
     ClientHandle,
@@ -27,6 +28,7 @@ from ._handles import (
     ItemsHandle,
     LockHandle,
     LogHandle,
+    LogPrefixHandle,
     LogReaderHandle,
     OptimisticTxnHandle,
     PipelineHandle,
@@ -37,8 +39,9 @@ from ._handles import (
     keep_original_error,
     log_if_masked,
 )
-from ._log_readers import ReaderState
-from ._log_types import Message
+from ._log_readers import BoundedReaderState, ReaderState
+from ._log_types import Appendable, Message
+from ._logs import LogState
 from ._messages import LockStatus
 from ._tasks import Runner
 from ._types import Event, KeyChange, RangeItem
@@ -157,10 +160,10 @@ class Producer(ProducerHandle):
     close = _awaited(logs.Producer.close)
 
     @overload
-    async def resume[M: Text](self, messages: AsyncIterable[M]) -> AsyncIterator[M]: ...
+    async def resume[M: Appendable](self, messages: AsyncIterable[M]) -> AsyncIterator[M]: ...
     @overload
-    async def resume[M: Text](self, messages: Iterable[M]) -> Iterator[M]: ...
-    async def resume[M: Text](self, messages: AsyncIterable[M] | Iterable[M]) -> AsyncIterator[M] | Iterator[M]:
+    async def resume[M: Appendable](self, messages: Iterable[M]) -> Iterator[M]: ...
+    async def resume[M: Appendable](self, messages: AsyncIterable[M] | Iterable[M]) -> AsyncIterator[M] | Iterator[M]:
         """Skips the first `resumed_count` of `messages`, and returns an iterator over the rest, which is asynchronous if the input is.
 
         Call it before the first `send`. Raises `ConditionFailed` if the input is shorter, or if the skipped messages differ from those
@@ -193,7 +196,7 @@ class Producer(ProducerHandle):
 
 
 class LogReader(LogReaderHandle):
-    """An asynchronous iterator over the stored and the future messages of a log, returned by `Log.reader`.
+    """An asynchronous iterator over the stored and the future messages, returned by `Log.reader` and `LogPrefix.reader`.
 
     Messages arrive once each and in order, across reconnects, leader changes and cancelled calls. A read raises `MessagesMissed` if
     unread messages were trimmed or the log was deleted. It raises `Unavailable` if the cluster is unreachable; read again to resume.
@@ -228,7 +231,7 @@ class LogReader(LogReaderHandle):
 
 
 class Consumer(LogReader):
-    """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer`.
+    """A `LogReader` whose position the cluster stores under a name, returned by `Log.consumer` and `LogPrefix.consumer`.
 
     Only `commit` stores the position; closing the consumer does not. If the consumer is opened again, moved or forgotten, its next
     request raises `Fenced`, and so does a waiting read.
@@ -237,41 +240,80 @@ class Consumer(LogReader):
     commit = _awaited(logs.Consumer.commit)
 
 
-class Log(LogHandle):
+class _Messages(AsyncIterator[Message]):
+    """The result of `messages`. It is not an asynchronous generator, because a cancelled call would end that without an error."""
+
+    def __init__(self, runner: Runner, state: BoundedReaderState) -> None:
+        self._runner = runner
+        self._state = state
+        self._ready: deque[Message] = deque()
+
+    async def __anext__(self) -> Message:
+        if not self._ready:
+            await _await_turn(self._runner)
+            self._ready += await self._runner.run(self._state.next_within_bounds())
+        if not self._ready:
+            raise StopAsyncIteration
+        return self._ready.popleft()
+
+
+class LogSource(Handle[LogState]):
+    """The methods for readers and consumers that `Log` and `LogPrefix` share."""
+
+    _reader = LogReader
+    _consumer = Consumer
+
+    _runner: Runner
+
+    reader = _returning(logs.LogSource.reader, LogReader)
+    messages = _returning(logs.LogSource.messages, _Messages)
+    consumer = _awaited(logs.LogSource.consumer, Consumer)
+    move_consumer = _awaited(logs.LogSource.move_consumer)
+    forget_consumer = _awaited(logs.LogSource.forget_consumer)
+
+    def _fix_end(self, state: ReaderState) -> None:
+        self._runner.spawn(state.fix_end_later)
+
+    def _iterate(self, state: BoundedReaderState) -> _Messages:
+        return _Messages(self._runner, state)
+
+
+class LogPrefix(LogPrefixHandle, LogSource):
+    """All logs whose names start with a prefix, including future ones. Returned by `Client.log_prefix`.
+
+    Its readers and consumers deliver the messages of these logs in commit order, with one position, and each message has its `log`.
+    They cannot start at a time or with `Last`. The consumers are stored in the empty log whose name is the prefix followed by `*`.
+    """
+
+    _runner: Runner
+
+
+class Log(LogHandle, LogSource):
     """A named sequence of messages, returned by `Client.log` and `Session.log`. The first append creates the log.
 
-    Await every method; for `reader`, that is optional. The log of a `Session` retries its writes safely.
+    Await every method except `messages`; for `reader`, that is optional. The log of a `Session` retries its writes safely.
     """
 
     _producer = Producer
-    _reader = LogReader
-    _consumer = Consumer
 
     _runner: Runner
 
     append = _awaited(logs.Log.append)
     append_batch = _awaited(logs.Log.append_batch)
     producer = _awaited(logs.Log.producer, Producer)
-    reader = _returning(logs.Log.reader, LogReader)
-    consumer = _awaited(logs.Log.consumer, Consumer)
     status = _awaited(logs.Log.status)
     producers = _awaited(logs.Log.producers)
     trim = _awaited(logs.Log.trim)
     retain = _awaited(logs.Log.retain)
     delete = _awaited(logs.Log.delete)
-    move_consumer = _awaited(logs.Log.move_consumer)
-    forget_consumer = _awaited(logs.Log.forget_consumer)
     forget_producer = _awaited(logs.Log.forget_producer)
-
-    def _fix_end(self, state: ReaderState) -> None:
-        self._runner.spawn(state.fix_end_later)
 
 
 class OptimisticTxn(OptimisticTxnHandle):
     """An optimistic transaction for one task, returned by `Client.draft` and `Session.draft`.
 
     The transaction reads at one revision, buffers its writes, and commits them only if nothing that it read has changed. Repeat
-    the reads and writes in a loop until `commit` returns `True`. `put`, `delete` and `append` are not awaited.
+    the reads and writes in a loop until `commit` returns `True`. `put`, `delete`, `put_numbered` and `log_append` are not awaited.
     """
 
     _runner: Runner
@@ -423,6 +465,7 @@ class Client(ClientHandle, Writer):
 
     _runner_class = Runner
     _session = Session
+    _log_prefix = LogPrefix
     _watcher = Watcher
     _items = Items
 
@@ -439,6 +482,7 @@ class Client(ClientHandle, Writer):
     observe = _returning(threads.Client.observe, Items[Leader | None])
     watch = _awaited(threads.Client.watch, Watcher)
     mirror = _returning(threads.Client.mirror, Watcher)
+    log_prefix = _returning(threads.Client.log_prefix, LogPrefix)
     logs = _awaited(threads.Client.logs)
     commit_offset = _awaited(threads.Client.commit_offset)
     readers = _awaited(threads.Client.readers)

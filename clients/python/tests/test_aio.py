@@ -64,7 +64,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(item and item.value, b"10")
 
     def test_both_clients_have_the_same_methods(self) -> None:
-        logs = ("Consumer", "Log", "LogReader", "Producer", "Receipt")
+        logs = ("Consumer", "Log", "LogPrefix", "LogReader", "Producer", "Receipt")
         for name in ("Client", "Items", "Leadership", "Lock", "OptimisticTxn", "Pipeline", "Session", *logs):
             threads, tasks = ({method for method in dir(getattr(module, name)) if method[0] != "_"} for module in (holdfast_client, aio))
             self.assertEqual(threads, tasks)

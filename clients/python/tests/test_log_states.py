@@ -7,28 +7,33 @@ from typing import Any
 
 from script import BROKEN, REFUSED, Script, advance
 
-from holdfast_client import Certainty, Code, Fenced, HoldfastError, OutcomeUnknown, Unavailable
+from holdfast_client import Certainty, Code, Fenced, HoldfastError, Last, LogAppend, MessagesMissed, OutcomeUnknown, Put, Unavailable
 from holdfast_client import _messages as m
 from holdfast_client._calls import Writes
 from holdfast_client._log_batches import encode_batch
-from holdfast_client._log_readers import ConsumerState, ReaderState
+from holdfast_client._log_readers import BoundedReaderState, ConsumerState, ReaderState
 from holdfast_client._log_types import (
     AtBeginning,
     AtEnd,
+    AtPosition,
+    AtTime,
     Fingerprint,
     LogRetention,
     LogStatus,
+    NamedBatch,
+    OpenAt,
     SaveFingerprint,
     StoredBatch,
     StoredProducer,
 )
-from holdfast_client._logs import LogState, list_logs
+from holdfast_client._logs import LogState, PrefixState, list_logs
 from holdfast_client._optimistic import OptimisticTxnState
 from holdfast_client._producers import BATCH_BYTES, BATCHES_MAX, TIMEOUT_SECONDS, WINDOW, Batch, ProducerState
 from holdfast_client._steps import Flow
 from holdfast_client._types import KeyRange
 
 FENCED = m.Error(Code.FENCED, Certainty.NOT_DONE, "fenced")
+MISSED = m.Error(Code.MESSAGES_MISSED, Certainty.NOT_DONE, "missed")
 FULL = m.Error(Code.RESOURCE_EXHAUSTED, Certainty.NOT_DONE, "the disk is full")
 
 
@@ -41,11 +46,17 @@ def page(position: int, *values: bytes, more: bool = False) -> m.LogPage:
     return m.LogPage(3, position, position + len(values), more, batches)
 
 
+def prefix_page(start: int, end: int, token: bytes, *batches: tuple[bytes, int], more: bool = False) -> m.PrefixPage:
+    """A page in which each batch, given by its log and its position, has one message."""
+    return m.PrefixPage(start, end, more, token, [NamedBatch(log, position, 0, encode_batch([b""])) for log, position in batches])
+
+
 class Scripted(unittest.TestCase):
     def setUp(self) -> None:
         self.script = Script()
         self.script.runs_background = True
         self.core = self.script.core
+        self.log = LogState(self.core, Writes(self.core), "log")
 
 
 class Producers(Scripted):
@@ -169,7 +180,7 @@ class Producers(Scripted):
 class Readers(Scripted):
     def setUp(self) -> None:
         super().setUp()
-        self.reader = ReaderState(self.core, b"log", AtBeginning(), 1000, 1000, None)
+        self.reader = ReaderState(self.core, m.LogRead(b"log", 0, AtBeginning(), False), 1000, 1000, None)
 
     def values(self, flow: Flow[Any], responses: list[Any]) -> list[bytes]:
         return [message.value for message in self.script.play(flow, responses)]
@@ -215,27 +226,106 @@ class Readers(Scripted):
         self.assertEqual(self.reader.position, 6)
 
     def test_write_waits_until_an_earlier_reader_has_found_the_end(self) -> None:
-        ReaderState(self.core, b"log", AtEnd(), 1000, 1000, None).fix_end_later()
+        ReaderState(self.core, m.LogRead(b"log", 0, AtEnd(), False), 1000, 1000, None).fix_end_later()
         self.script.play(LogState(self.core, Writes(self.core), "log").append(["a"], None, (), None), [page(5), written(5)])
         self.assertEqual(list(map(type, self.script.messages())), [m.LogRead, m.LogWrite])
 
     def test_failure_to_find_the_end_is_reported_by_the_first_read(self) -> None:
-        reader = ReaderState(self.core, b"log", AtEnd(), 1000, 1000, None)
+        reader = ReaderState(self.core, m.LogRead(b"log", 0, AtEnd(), False), 1000, 1000, None)
         reader.fix_end_later()
         self.script.play(self.core.spawned.pop(), [m.Error(Code.PERMISSION_DENIED, Certainty.NOT_DONE, "denied")])
         self.assertRaisesRegex(HoldfastError, "denied", self.script.play, reader.try_next(), [])
 
     def test_fenced_prefetch_ends_the_consumer_before_its_buffered_messages(self) -> None:
-        consumer = ConsumerState(self.core, b"log", b"billing", written(5), 1, 1000, None)
+        consumer = ConsumerState(self.core, self.log, b"billing", written(5), 1, 1000, None)
         self.assertEqual(self.values(consumer.next(None), [page(5, b"a", b"b", more=True)]), [b"a"])
         self.script.play(self.core.spawned.pop(), [FENCED])
         self.assertRaises(Fenced, self.script.play, consumer.next(None), [])
 
     def test_commit_is_resent_after_a_lost_reply(self) -> None:
-        consumer = ConsumerState(self.core, b"log", b"billing", written(5), 1000, 1000, None)
-        self.script.play(consumer.commit((), {}, None), [BROKEN, written(0)])
-        self.script.play(consumer.commit((), {}, None), [written(0)])
+        consumer = ConsumerState(self.core, self.log, b"billing", written(5), 1000, 1000, None)
+        self.script.play(consumer.commit((), {}, None, None), [BROKEN, written(0)])
+        self.script.play(consumer.commit((), {}, None, None), [written(0)])
         self.assertEqual([write.log_operations[0].action.sequence for write in self.script.messages()], [0, 0, 1])
+
+
+class PrefixReaders(Scripted):
+    def setUp(self) -> None:
+        super().setUp()
+        self.reader = ReaderState(self.core, m.PrefixRead(b"p", AtBeginning()), 1000, 1000, None)
+
+    def places(self, responses: list[Any]) -> list[tuple[bytes | None, int]]:
+        return [(message.log, message.position) for message in self.script.play(self.reader.try_next(), responses)]
+
+    def test_empty_page_with_more_does_not_end_try_next(self) -> None:
+        self.assertEqual(self.places([prefix_page(1, 5, b"t", more=True), prefix_page(5, 9, b"u", (b"pa", 7))]), [(b"pa", 7)])
+        self.assertEqual(self.script.messages()[1], m.PrefixRead(b"p", AtPosition(5), token=b"t"))
+        self.assertEqual(self.reader.position, 9)
+
+    def test_new_token_at_the_same_position_is_echoed(self) -> None:
+        for token in (b"t", b"u", b"v"):
+            self.places([prefix_page(5, 5, token)])
+        self.assertEqual([read.token for read in self.script.messages()], [b"", b"t", b"u"])
+
+    def test_skip_keeps_the_position_and_the_token_until_a_page_arrives(self) -> None:
+        self.places([prefix_page(1, 5, b"t")])
+        self.assertRaises(MessagesMissed, self.places, [MISSED])
+        self.reader.skip_missed()
+        self.assertEqual(self.reader.position, 5)
+        self.assertRaises(HoldfastError, self.places, [m.Error(Code.PERMISSION_DENIED, Certainty.NOT_DONE, "denied")])
+        self.places([prefix_page(5, 5, b"t")])
+        self.places([prefix_page(5, 5, b"t")])
+        reads = [m.PrefixRead(b"p", AtPosition(5), skip=skip, token=b"t") for skip in (False, True, True, False)]
+        self.assertEqual(self.script.messages()[1:], reads)
+
+    def test_messages_of_two_logs_at_one_position_are_both_delivered(self) -> None:
+        self.assertEqual(self.places([prefix_page(1, 8, b"", (b"pa", 7), (b"pb", 7))]), [(b"pa", 7), (b"pb", 7)])
+
+    def test_consumer_is_stored_in_the_log_with_an_asterisk(self) -> None:
+        opening = ConsumerState.open(self.core, PrefixState(self.core, Writes(self.core), "p"), "view", AtEnd(), 1000, 1000, None)
+        consumer = self.script.play(opening, [BROKEN, written(5)])
+        self.script.play(consumer.try_next(), [prefix_page(5, 5, b"")])
+        _, opened, read = self.script.messages()
+        self.assertEqual(opened.log_operations, ((b"p*", OpenAt(b"view", 2**64 - 1)),))
+        self.assertEqual(read, m.PrefixRead(b"p", AtPosition(5), consumer=m.ConsumerEpoch(b"view", 7)))
+
+
+class Positions(Scripted):
+    def bounded(self, responses: list[Any], before: int | None = None) -> list[int]:
+        """The positions of a bounded read, which must use all responses."""
+        reader = BoundedReaderState(self.core, self.log.first_read(AtBeginning()), before, None, None)
+
+        def read_all() -> Flow[list[int]]:
+            positions: list[int] = []
+            while messages := (yield from reader.next_within_bounds()):
+                positions += [message.position for message in messages]
+            return positions
+
+        return self.script.play(read_all(), responses)
+
+    def test_bounded_read_ends_at_the_first_page_that_reaches_the_end(self) -> None:
+        # A read that continued until an empty page would never end while a producer is busy.
+        self.assertEqual(self.bounded([page(5, b"a", more=True), page(6, more=True), page(6, b"b")]), [5, 6])
+
+    def test_bounded_read_awaits_no_page_beyond_its_bound(self) -> None:
+        for before, positions in ((6, [5]), (7, [5, 6])):
+            self.core.spawned.clear()
+            self.assertEqual(self.bounded([page(5, b"a", b"b", more=True)], before), positions)
+
+    def test_start_of_a_consumer_is_resolved_by_a_read(self) -> None:
+        # An existing consumer ignores its start, so discarded messages must not fail the open.
+        for start, answer, position in ((Last(2), page(5, b"a", b"b"), 5), (Last(0), page(7), 7), (AtTime(9), MISSED, 1)):
+            self.script.play(ConsumerState.open(self.core, self.log, "billing", start, 1000, 1000, None), [answer, written(5)])
+            self.assertEqual(self.script.messages()[-1].log_operations[0].action, OpenAt(b"billing", position))
+
+    def test_commit_beyond_the_position_sends_nothing_and_keeps_the_consumer(self) -> None:
+        consumer = ConsumerState(self.core, self.log, b"billing", written(5), 1000, 1000, None)
+        for position in (-1, 6):
+            self.assertRaisesRegex(HoldfastError, "only reached 5", self.script.play, consumer.commit((), {}, position, None), [])
+        self.script.play(consumer.commit([LogAppend("b", ["2"]), Put("k", "")], {"a": ["1"]}, 4, None), [written(0)])
+        (write,) = self.script.messages()
+        self.assertEqual(([log for log, _ in write.log_operations], write.operations), ([b"log", b"a", b"b"], (Put(b"k", b""),)))
+        self.assertEqual((write.log_operations[0].action[3:], consumer.position), ((0, 4), 5))
 
 
 class Requests(Scripted):

@@ -29,6 +29,8 @@ from holdfast_client import (
     Fenced,
     HoldfastError,
     KeyRange,
+    Last,
+    LogAppend,
     LogReader,
     LogStatus,
     Message,
@@ -368,6 +370,41 @@ class Consumers(LogTest):
         self.assertEqual(self.status().consumers, ())
 
 
+class Arguments(LogTest):
+    def test_invalid_start_raises_before_it_fences_a_consumer(self) -> None:
+        prefix = self.client.log_prefix("ord")
+        with prefix.consumer("view") as consumer:
+            for start in (Last(1), datetime.now(UTC)):
+                self.assertRaisesRegex(HoldfastError, "start in a prefix", prefix.consumer, "view", start=start)
+                self.assertRaisesRegex(HoldfastError, "start in a prefix", prefix.move_consumer, "view", start)
+                self.assertRaisesRegex(HoldfastError, "start in a prefix", prefix.messages, start)
+            self.assertRaisesRegex(ValueError, "count of at least 0", self.log.reader, Last(-1))
+            consumer.commit()
+
+    def test_invalid_log_append_changes_nothing(self) -> None:
+        self.assertRaisesRegex(ValueError, "at least one message", LogAppend, "orders", [])
+        self.assertRaisesRegex(TypeError, "list of messages", LogAppend, "orders", "abc")
+        operations = (LogAppend("orders", ["a"]), PutNumbered("jobs/", "a"))
+        self.assertRaisesRegex(HoldfastError, "cannot have a LogAppend", self.client.transaction, operations)
+        self.assertIsNone(self.log.status())
+
+    def test_log_append_from_a_generator_can_be_sent_twice(self) -> None:
+        append = LogAppend("orders", (value for value in numbered(2)))
+        self.client.transaction([append, append])
+        self.assertEqual(self.stored(), numbered(2) * 2)
+
+    def test_bounded_read_ends_at_the_earlier_of_two_bounds(self) -> None:
+        positions = self.log.append_batch(numbered(2500))
+        future, past = datetime(2100, 1, 1, tzinfo=UTC), datetime(2000, 1, 1, tzinfo=UTC)
+        self.assertEqual(values_of(list(self.log.messages(before=positions[2000], until=future))), numbered(2000))
+        self.assertEqual(list(self.log.messages(before=positions[2000], until=past)), [])
+
+    def test_empty_prefix_covers_all_logs(self) -> None:
+        with self.client.log_prefix("").reader("end") as reader:
+            self.client.transaction([LogAppend("orders", ["1"]), LogAppend("alerts", ["2"])])
+            self.assertEqual([(message.log, message.value) for message in drain(reader)], [(b"orders", b"1"), (b"alerts", b"2")])
+
+
 class Tasks(AsyncClusterTest):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
@@ -437,6 +474,18 @@ class Tasks(AsyncClusterTest):
             if not reading.cancel():
                 messages += reading.result()
         self.assertEqual(values_of(messages), values)
+
+    async def test_cancelled_steps_of_a_bounded_read_lose_no_message(self) -> None:
+        values = numbered(30, 100_000)
+        for value in values:
+            await self.log.append(value)
+        rest, messages = self.log.messages(), list[Message]()
+        while len(messages) < len(values):
+            reading = asyncio.ensure_future(anext(rest))
+            await asyncio.sleep(0)
+            if not reading.cancel():
+                messages.append(reading.result())
+        self.assertEqual((values_of(messages), [message async for message in rest]), (values, []))
 
     async def test_cancelled_commit_ends_the_consumer(self) -> None:
         await self.log.append("a")
