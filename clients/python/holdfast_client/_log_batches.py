@@ -220,6 +220,8 @@ def _read_number(data: bytes, offset: int) -> tuple[int, int]:
     """Returns the number at `offset`, and the offset after it."""
     if offset < len(data) and (byte := data[offset]) < 0x80:
         return byte, offset + 1
+    if offset + 1 < len(data) and 0 < (high := data[offset + 1]) < 0x80:
+        return byte & 0x7F | high << 7, offset + 2
     number = 0
     for index, byte in enumerate(data[offset : offset + 10]):
         number |= (byte & 0x7F) << 7 * index

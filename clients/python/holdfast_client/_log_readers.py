@@ -129,7 +129,7 @@ class ReaderState:
     def next_one(self) -> Flow[list[Message]]:
         """Returns a list with the next message, or an empty list if the reader is closed."""
         yield from self._wait(float("inf"))
-        return [] if self._closed.was_notified else self._take(1)
+        return [] if self._closed.was_notified else self._take(1, is_strict=True)
 
     def try_next(self) -> Flow[list[Message]]:
         self._check_usable()
@@ -225,7 +225,7 @@ class ReaderState:
             self._batches.popleft()
         return bool(self._ready)
 
-    def _take(self, count_max: int) -> list[Message]:
+    def _take(self, count_max: int, is_strict: bool = False) -> list[Message]:
         taken: list[Message] = []
         room = self._bytes_max
         while len(taken) < count_max and (self._ready or self._refill()):
@@ -234,6 +234,12 @@ class ReaderState:
                 break
             taken.append(self._ready.popleft())
             self.position = taken[-1].position + 1
+        # Restored copies of a log have equal positions. A commit between two such messages must not skip the second.
+        while taken and (self._ready or self._refill()) and self._ready[0].position < self.position:
+            if is_strict:
+                self.position = self._ready[0].position
+            else:
+                taken.append(self._ready.popleft())
         if not self._ready and not self._batches:
             self.position = self._next or self.position
         if taken and self._has_more and len(self._batches) <= self._page_batches and not self._has_prefetched:

@@ -278,8 +278,13 @@ class PrefixReaders(Scripted):
         reads = [m.PrefixRead(b"p", AtPosition(5), skip=skip, token=b"t") for skip in (False, True, True, False)]
         self.assertEqual(self.script.messages()[1:], reads)
 
-    def test_messages_of_two_logs_at_one_position_are_both_delivered(self) -> None:
-        self.assertEqual(self.places([prefix_page(1, 8, b"", (b"pa", 7), (b"pb", 7))]), [(b"pa", 7), (b"pb", 7)])
+    def test_position_never_passes_an_undelivered_message_of_a_restored_copy(self) -> None:
+        self.reader = ReaderState(self.core, m.PrefixRead(b"p", AtBeginning()), 1, 1000, None)
+        twins = [(log, position) for position in (7, 8) for log in (b"pa", b"pb")]
+        self.assertEqual(self.places([prefix_page(1, 9, b"", *twins)]), twins[:2])
+        for log, position in ((b"pa", 8), (b"pb", 9)):
+            (message,) = self.script.play(self.reader.next_one(), [])
+            self.assertEqual((message.log, self.reader.position), (log, position))
 
     def test_consumer_is_stored_in_the_log_with_an_asterisk(self) -> None:
         opening = ConsumerState.open(self.core, PrefixState(self.core, Writes(self.core), "p"), "view", AtEnd(), 1000, 1000, None)
