@@ -109,6 +109,8 @@ pub const LOG_PREVIEW: u8 = 0x65;
 pub const LOG_SCAN: u8 = 0x66;
 /// Reads one page of the batches that all logs got in a range of revisions.
 pub const LOG_CHANGES: u8 = 0x67;
+/// Reads one page of all logs under a prefix, in commit order.
+pub const LOG_READ_PREFIX: u8 = 0x68;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -191,6 +193,8 @@ pub const LOG_DESCRIPTIONS: u8 = 0xe3;
 pub const LOG_PRODUCER_LIST: u8 = 0xe4;
 /// Answers [`LOG_SCAN`] and [`LOG_CHANGES`].
 pub const LOG_BATCHES: u8 = 0xe5;
+/// Answers [`LOG_READ_PREFIX`].
+pub const LOG_PREFIX_PAGE: u8 = 0xe6;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

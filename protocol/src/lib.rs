@@ -74,21 +74,22 @@ pub use limits::{
     KEY_TTL_MS_MAX, KEY_TTL_MS_MIN, LABEL_BYTES_MAX, Limits, PASSED_BODY_BYTES_MAX,
     RANGE_PAGE_BYTES_MAX, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, SESSION_TTL_MS_DEFAULT,
     SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, TRANSACTION_BRANCHES_MAX,
-    TRANSACTION_KEYS_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
-    TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX, VALUE_BYTES_MAX,
-    VALUE_BYTES_MAX_DEFAULT,
+    TRANSACTION_BRANCHES_WITH_APPENDS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_OPERATIONS_MAX,
+    TRANSACTION_ORDERED_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
+    VALUE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT,
 };
 pub use lock::{
     LOCK_CLAIMS_SHOWN_MAX, LOCK_DELAY_MS_MAX, LOCK_HOLDERS_MAX, LOCK_SET_MAX, LockClaimant,
     LockMode, LockStatus,
 };
 pub use log::{
-    BATCH_OVERHEAD_BYTES, BackupBatch, Batch, BatchBuilder, BatchError, BatchPage, BatchSummary,
-    CURSOR_WINDOW, ConsumerStatus, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint,
-    LOG_CONSUMERS_MAX, LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES, LogAction, LogBatches, LogChanges,
-    LogOperation, LogPage, LogPlace, LogRead, LogRequest, LogResponse, LogRetention, LogScan,
-    LogStart, LogStatus, LogWrite, Messages, PackedMessage, ProducerStatus, RetentionChange,
-    StoredBatch, is_log_name, merge_batches,
+    AsMessage, BATCH_OVERHEAD_BYTES, BackupBatch, Batch, BatchBuilder, BatchError, BatchPage,
+    BatchSummary, CURSOR_WINDOW, ConsumerStatus, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX,
+    Fingerprint, LOG_CONSUMERS_MAX, LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES, LogAction, LogBatches,
+    LogChanges, LogOperation, LogPage, LogPlace, LogRead, LogRequest, LogResponse, LogRetention,
+    LogScan, LogStart, LogStatus, LogWrite, Messages, Metadata, NewMessage, PackedMessage,
+    PrefixPage, PrefixRead, ProducerStatus, RetentionChange, StoredBatch, is_log_name,
+    merge_batches, message_bytes, prefix_log_name, prefix_of_log_name,
 };
 pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};

@@ -37,6 +37,9 @@ pub const SESSION_WINDOW: u64 = 1024;
 /// The maximum number of `If` operations in a transaction, including nested ones.
 pub const TRANSACTION_BRANCHES_MAX: u32 = 64;
 
+/// The maximum number of `if` operations in a transaction that appends to a log.
+pub const TRANSACTION_BRANCHES_WITH_APPENDS_MAX: u32 = 16;
+
 /// The maximum number of keys that one transaction may visit in its deletes and range conditions.
 /// The limit bounds how long a transaction blocks a node.
 pub const TRANSACTION_KEYS_MAX: u64 = 30_000;

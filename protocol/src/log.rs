@@ -18,7 +18,9 @@ mod action;
 mod backup;
 mod batch;
 mod fingerprint;
+mod message;
 mod name;
+mod prefix;
 mod response;
 mod stored_batch;
 
@@ -29,8 +31,10 @@ pub use batch::{
     merge_batches,
 };
 pub use fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
-use name::check_log_name;
+pub use message::{AsMessage, Metadata, NewMessage, message_bytes};
+pub(crate) use name::check_log_name;
 pub use name::{LOG_NAME_BYTES_MAX, is_log_name};
+pub use prefix::{PrefixPage, PrefixRead, prefix_log_name, prefix_of_log_name};
 pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, ProducerStatus};
 pub use stored_batch::StoredBatch;
 
@@ -77,6 +81,8 @@ pub enum LogRequest {
     Scan(LogScan),
     /// Answered with [`LogResponse::Batches`].
     Changes(LogChanges),
+    /// Answered with [`LogResponse::PrefixPage`].
+    ReadPrefix(PrefixRead),
 }
 
 /// An atomic transaction on logs and keys.
@@ -117,6 +123,8 @@ pub enum LogStart {
     Time(u64),
     /// After the last message.
     End,
+    /// Before the last N retained messages.
+    Last(u64),
 }
 
 impl LogRequest {
@@ -127,18 +135,24 @@ impl LogRequest {
                 let actions = write.log_operations.iter().map(|it| it.action.since());
                 actions.chain(write.operations.iter().map(Operation::since)).fold(10, u16::max)
             }
-            LogRequest::Read(LogRead { consumer: None, .. }) | LogRequest::List(_) => 10,
+            LogRequest::Read(LogRead { consumer: None, start, .. })
+                if !matches!(start, LogStart::Last(_)) =>
+            {
+                10
+            }
+            LogRequest::List(_) => 10,
             LogRequest::Read(_)
             | LogRequest::Producers { .. }
             | LogRequest::Preview { .. }
             | LogRequest::Scan(_)
-            | LogRequest::Changes(_) => 11,
+            | LogRequest::Changes(_)
+            | LogRequest::ReadPrefix(_) => 11,
         }
     }
 
     /// Returns whether frames of this type hold a `LogRequest`.
     pub fn has_kind(kind: u8) -> bool {
-        (kind::LOG_WRITE..=kind::LOG_CHANGES).contains(&kind)
+        (kind::LOG_WRITE..=kind::LOG_READ_PREFIX).contains(&kind)
     }
 
     /// Returns the request's frame type.
@@ -152,6 +166,7 @@ impl LogRequest {
             LogRequest::Preview { .. } => kind::LOG_PREVIEW,
             LogRequest::Scan(_) => kind::LOG_SCAN,
             LogRequest::Changes(_) => kind::LOG_CHANGES,
+            LogRequest::ReadPrefix(_) => kind::LOG_READ_PREFIX,
         }
     }
 
@@ -186,6 +201,7 @@ impl LogRequest {
             },
             kind::LOG_SCAN => LogRequest::Scan(LogScan::read(&mut reader)?),
             kind::LOG_CHANGES => LogRequest::Changes(LogChanges::read(&mut reader)?),
+            kind::LOG_READ_PREFIX => LogRequest::ReadPrefix(PrefixRead::read(&mut reader)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -222,6 +238,7 @@ impl LogRequest {
             }
             LogRequest::Scan(scan) => scan.encode_body(out),
             LogRequest::Changes(changes) => changes.encode_body(out),
+            LogRequest::ReadPrefix(read) => read.encode_body(out),
         });
     }
 
@@ -242,6 +259,7 @@ impl LogRequest {
             LogRequest::Scan(scan) => scan.logs.iter().try_for_each(|it| check_log_name("log", it)),
             LogRequest::Changes(LogChanges { from, .. }) if from.log.is_empty() => Ok(()),
             LogRequest::Changes(LogChanges { from, .. }) => check_log_name("log", &from.log),
+            LogRequest::ReadPrefix(read) => read.validate(),
         }
     }
 }
@@ -283,6 +301,9 @@ impl LogWrite {
                 "a write of a log cannot have an `if`, a read, or a sequential or numbered put"
                     .to_owned()
             })?;
+            require(!matches!(operation, Operation::LogAppend { .. }), || {
+                "a write of a log must have its appends among its log operations".to_owned()
+            })?;
             operation.validate(limits)?;
         }
         let count = self.log_operations.len();
@@ -309,6 +330,7 @@ impl LogStart {
             LogStart::Position(position) => (1, Some(position)),
             LogStart::Time(time_ms) => (2, Some(time_ms)),
             LogStart::End => (3, None),
+            LogStart::Last(count) => (4, Some(count)),
         };
         out.put_u8(tag);
         if let Some(number) = number {
@@ -322,6 +344,7 @@ impl LogStart {
             1 => reader.u64("position").map(LogStart::Position),
             2 => reader.u64("time_ms").map(LogStart::Time),
             3 => Ok(LogStart::End),
+            4 => reader.u64("count").map(LogStart::Last),
             value => Err(DecodeError::BadField { field: "start", value: value.into() }),
         }
     }

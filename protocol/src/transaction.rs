@@ -13,10 +13,12 @@ use crate::limits::{
     Limits, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, TRANSACTION_BRANCHES_MAX,
     TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
 };
+use crate::log::{LOG_OPERATION_BYTES, check_log_name};
 use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::validate::{check_deleted_range, check_key, check_length, check_read_range, require};
 
+mod log_appends;
 mod numbered;
 mod written;
 
@@ -107,6 +109,17 @@ pub enum Operation {
     /// be 0. All reads of a transaction share the size limit of one page. If a read without a limit
     /// does not fit, a transaction that changes a key fails with [`ErrorCode::TooLarge`].
     Read(Scan),
+    /// Appends messages to a log, at consecutive positions; see [`Operation::log_append`]. Its
+    /// transaction has no sequential or numbered put, and at most
+    /// [16](crate::TRANSACTION_BRANCHES_WITH_APPENDS_MAX) `if` operations.
+    LogAppend {
+        /// The log's name.
+        log: Bytes,
+        /// The messages, from a [`BatchBuilder`](crate::BatchBuilder).
+        batch: Bytes,
+        /// The required position of the log's last message; 0 requires that it never had one.
+        last: Option<u64>,
+    },
 }
 
 /// A condition in a transaction. `B` is the type of its byte strings, owned or borrowed.
@@ -231,6 +244,13 @@ pub enum OperationResult {
         items: Vec<RangeItem>,
         /// Whether more keys follow the last item.
         more: bool,
+    },
+    /// The result of an [`Operation::LogAppend`].
+    Appended {
+        /// The position of the first message.
+        first: u64,
+        /// The position of the last message.
+        last: u64,
     },
 }
 
@@ -542,7 +562,8 @@ impl Operation {
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
             | Operation::PutNumbered { .. }
-            | Operation::Advance { .. } => true,
+            | Operation::Advance { .. }
+            | Operation::LogAppend { .. } => true,
             Operation::Require(_) | Operation::Delete(_) | Operation::Read(_) => false,
         }
     }
@@ -562,6 +583,7 @@ impl Operation {
                     .fold(PROTOCOL_VERSION_MIN, u16::max)
             }
             Operation::Require(condition) => of_condition(condition),
+            Operation::LogAppend { .. } => 11,
             Operation::Put { .. }
             | Operation::Delete(_)
             | Operation::Add { .. }
@@ -611,6 +633,10 @@ impl Operation {
                 })?;
                 check_read_range(&scan.range, limits)?;
                 scan.filter.validate()
+            }
+            Operation::LogAppend { log, batch, .. } => {
+                check_log_name("log", log)?;
+                require(!batch.is_empty(), || "an append needs at least one message".to_owned())
             }
         }
     }
@@ -664,6 +690,12 @@ impl Operation {
                 put_bytes(out, key);
                 out.put_u64_le(*token);
             }
+            Operation::LogAppend { log, batch, last } => {
+                out.put_u8(8);
+                put_bytes(out, log);
+                put_optional(out, *last, BufMut::put_u64_le);
+                put_bytes(out, batch);
+            }
         }
     }
 
@@ -709,6 +741,11 @@ impl Operation {
                 })
             }
             7 => Ok(Operation::Advance { key: reader.bytes("key")?, token: reader.u64("token")? }),
+            8 => Ok(Operation::LogAppend {
+                log: reader.bytes("log")?,
+                last: reader.optional("last", |reader| reader.u64("last"))?,
+                batch: reader.bytes("batch")?,
+            }),
             value => Err(DecodeError::BadField { field: "operation", value: value.into() }),
         }
     }
@@ -717,6 +754,7 @@ impl Operation {
 /// Validates a transaction's operations and checks its totals against the limits.
 pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), Error> {
     operations.iter().try_for_each(|operation| operation.validate(limits))?;
+    log_appends::check(operations)?;
     if Numbering::of(operations) == Numbering::Numbered {
         return numbered::check(operations, limits);
     }
@@ -811,6 +849,9 @@ impl Tally {
                 Operation::Add { key, .. } | Operation::Advance { key, .. } => {
                     self.bytes += key.len();
                 }
+                Operation::LogAppend { log, batch, .. } => {
+                    self.bytes += LOG_OPERATION_BYTES + log.len() + batch.len();
+                }
                 Operation::Read(_) => {}
             }
         }
@@ -855,6 +896,11 @@ impl OperationResult {
                 out.put_u8(5);
                 put_bytes(out, key);
             }
+            OperationResult::Appended { first, last } => {
+                out.put_u8(6);
+                out.put_u64_le(*first);
+                out.put_u64_le(*last);
+            }
             OperationResult::Read { items, more } => {
                 out.put_u8(4);
                 out.put_u8(u8::from(*more));
@@ -891,6 +937,10 @@ impl OperationResult {
                 })?,
             }),
             5 => reader.bytes("created").map(OperationResult::Created),
+            6 => Ok(OperationResult::Appended {
+                first: reader.u64("first")?,
+                last: reader.u64("last")?,
+            }),
             value => Err(DecodeError::BadField { field: "result", value: value.into() }),
         }
     }

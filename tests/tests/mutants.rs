@@ -162,8 +162,10 @@ fn bugs_of_overload_control_and_of_the_etcd_front_end_are_caught() {
 }
 
 #[test]
-fn repeated_batches_zombie_writers_and_unreported_trims_are_caught() {
-    for mutant in ["LogBatchRepeated", "LogEpochIgnored", "LogTrimUnreported"] {
+fn repeated_batches_zombie_writers_and_overlooked_messages_are_caught() {
+    for mutant in
+        ["LogBatchRepeated", "LogEpochIgnored", "LogTrimUnreported", "PrefixAppendIgnored"]
+    {
         let Catch { profile, seeds, .. } =
             *tests::sim::catches::of(mutant).expect("the mutant is listed");
         let found = failure(profile, (1, seeds), Some(mutant)).unwrap_or_default();

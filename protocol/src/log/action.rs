@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::batch::Batch;
 use super::fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
 use super::name::check_log_name;
 use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
@@ -204,7 +205,7 @@ impl LogAction {
                 | LogAction::OpenAt { .. }
                 | LogAction::BeginRestoreAt { .. }
         );
-        if is_new { 11 } else { 10 }
+        if is_new || self.batch().is_some_and(|it| Batch::has_metadata(it)) { 11 } else { 10 }
     }
 }
 

@@ -1,9 +1,9 @@
 //! The format of a batch, which is the same on the wire and on disk.
 //!
 //! ```text
-//! batch   := version: u8 (1), flags: u8 (0), span_count, span[span_count], message*
+//! batch   := version: u8 (1), flags: u8, span_count, span[span_count], message*
 //! span    := distance, count, age
-//! message := length, bytes
+//! message := [0x80 0x00, length, metadata], length, value
 //! ```
 //!
 //! Numbers without a type are unsigned LEB128 varints of minimal length. A batch does not contain its
@@ -12,6 +12,9 @@
 //! milliseconds older than the batch. A producer writes one span, and a merge joins the spans of
 //! several batches.
 //!
+//! Only a batch with the flags 1 may have [metadata](super::message). No length looks like the marker
+//! before it, so a message without metadata pays nothing for that option.
+//!
 //! Invariants: a batch has a span, and a span has a message. The spans ascend without overlapping,
 //! their ages do not rise, and the last span has the distance 0 and the age 0.
 
@@ -19,10 +22,14 @@ use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
+use super::message::{AsMessage, Metadata};
+
 /// A batch of one message is at most this much longer than the message, in bytes.
 pub const BATCH_OVERHEAD_BYTES: usize = 16;
 
 const PREAMBLE: [u8; 2] = [1, 0];
+const PREAMBLE_WITH_METADATA: [u8; 2] = [1, 1];
+pub(super) const METADATA_MARKER: [u8; 2] = [0x80, 0];
 
 /// The space for the header of a batch with one span and fewer than 2^35 messages.
 const HEADER_BYTES_MAX: usize = 10;
@@ -31,8 +38,8 @@ const HEADER_BYTES_MAX: usize = 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// The batch has another version, or flags.
-    #[error("the batch does not start with version 1 and no flags")]
+    /// The batch has another version, or unknown flags.
+    #[error("the batch does not start with version 1 and known flags")]
     Version,
     /// A number is truncated, too large or not of minimal length.
     #[error("the batch has a truncated or malformed number")]
@@ -43,6 +50,9 @@ pub enum BatchError {
     /// The messages do not fill the rest of the batch exactly.
     #[error("the batch's messages do not match their count and their lengths")]
     Messages,
+    /// A key or a header is truncated, or a header's name is not UTF-8.
+    #[error("a message has a malformed key or header")]
+    Metadata,
 }
 
 /// Packs messages into a batch of one span.
@@ -51,6 +61,7 @@ pub struct BatchBuilder {
     /// Empty, or the space for the header followed by the messages.
     bytes: Vec<u8>,
     count: u64,
+    has_metadata: bool,
 }
 
 /// The totals of a batch's spans.
@@ -82,6 +93,8 @@ pub struct PackedMessage {
     pub time_ms: u64,
     /// The offsets of the value in the batch.
     pub value: Range<usize>,
+    /// The offsets of the encoded [key and headers](Metadata), which are empty if it has none.
+    pub metadata: Range<usize>,
 }
 
 /// A cursor over the messages of a batch. It does not borrow the batch, so that a reader can keep
@@ -113,17 +126,35 @@ impl BatchBuilder {
 
     /// Creates an empty builder with memory for a batch of `bytes`.
     pub fn with_capacity(bytes: usize) -> BatchBuilder {
-        BatchBuilder { bytes: Vec::with_capacity(bytes), count: 0 }
+        BatchBuilder { bytes: Vec::with_capacity(bytes), ..BatchBuilder::default() }
     }
 
-    /// Adds a message. The batch grows by less than [`BATCH_OVERHEAD_BYTES`] more than its length.
+    /// Adds a message. The batch grows by less than [`BATCH_OVERHEAD_BYTES`] more than its
+    /// [size](crate::message_bytes).
     #[inline]
-    pub fn push(&mut self, message: &[u8]) {
+    pub fn push(&mut self, message: &(impl AsMessage + ?Sized)) {
+        self.push_parts(message.metadata(), message.value());
+    }
+
+    /// Adds a message of another batch.
+    pub fn push_packed(&mut self, batch: &[u8], message: &PackedMessage) {
+        let part = |range: &Range<usize>| batch.get(range.clone()).unwrap_or_default();
+        self.push_parts(part(&message.metadata), part(&message.value));
+    }
+
+    #[inline]
+    fn push_parts(&mut self, metadata: &[u8], value: &[u8]) {
         if self.count == 0 {
             self.bytes.resize(HEADER_BYTES_MAX, 0);
         }
-        put_number(&mut self.bytes, message.len() as u64);
-        self.bytes.extend_from_slice(message);
+        if !metadata.is_empty() {
+            self.has_metadata = true;
+            self.bytes.extend_from_slice(&METADATA_MARKER);
+            put_number(&mut self.bytes, metadata.len() as u64);
+            self.bytes.extend_from_slice(metadata);
+        }
+        put_number(&mut self.bytes, value.len() as u64);
+        self.bytes.extend_from_slice(value);
         self.count += 1;
     }
 
@@ -144,8 +175,8 @@ impl BatchBuilder {
 
     /// Returns the encoded batch, or `None` if it has no message.
     pub fn finish(self) -> Option<Bytes> {
-        let BatchBuilder { mut bytes, count } = self;
-        let mut header = PREAMBLE.to_vec();
+        let BatchBuilder { mut bytes, count, has_metadata } = self;
+        let mut header = if has_metadata { PREAMBLE_WITH_METADATA } else { PREAMBLE }.to_vec();
         put_number(&mut header, 1);
         Span { distance: 0, count, age: 0 }.write(&mut header);
         let start = HEADER_BYTES_MAX.checked_sub(header.len())?;
@@ -157,7 +188,7 @@ impl BatchBuilder {
 impl<'a> Batch<'a> {
     /// Validates the spans of a batch. [`Batch::check`] validates its messages.
     pub fn open(bytes: &'a [u8]) -> Result<Batch<'a>, BatchError> {
-        if !bytes.starts_with(&PREAMBLE) {
+        if !bytes.starts_with(&PREAMBLE) && !Batch::has_metadata(bytes) {
             return Err(BatchError::Version);
         }
         let mut offset = PREAMBLE.len();
@@ -183,13 +214,36 @@ impl<'a> Batch<'a> {
         Ok(Batch { bytes, summary, spans_offset, messages_offset: offset })
     }
 
-    /// Checks that the messages fill the rest of the batch.
+    /// Returns whether the messages of an encoded batch may have keys or headers.
+    #[inline]
+    pub fn has_metadata(bytes: &[u8]) -> bool {
+        bytes.starts_with(&PREAMBLE_WITH_METADATA)
+    }
+
+    /// Checks that the messages are well-formed, and fill the rest of the batch.
     pub fn check(&self) -> Result<(), BatchError> {
         let mut offset = self.messages_offset;
         for _ in 0..self.summary.count {
+            let metadata = read_metadata(self.bytes, &mut offset)?;
+            if !metadata.is_empty() {
+                Metadata::open(self.bytes.get(metadata).unwrap_or_default())?;
+            }
             read_value(self.bytes, &mut offset)?;
         }
         if offset == self.bytes.len() { Ok(()) } else { Err(BatchError::Messages) }
+    }
+
+    /// Encodes the batch without the keys and headers of its messages.
+    pub(super) fn without_metadata(&self) -> Result<Bytes, BatchError> {
+        let spans = self.bytes.get(PREAMBLE.len()..self.messages_offset).unwrap_or_default();
+        let (mut plain, mut offset) = ([&PREAMBLE, spans].concat(), self.messages_offset);
+        for _ in 0..self.summary.count {
+            read_metadata(self.bytes, &mut offset)?;
+            let start = offset;
+            read_value(self.bytes, &mut offset)?;
+            plain.extend_from_slice(self.bytes.get(start..offset).unwrap_or_default());
+        }
+        Ok(plain.into())
     }
 
     /// Returns the totals of the spans.
@@ -245,6 +299,7 @@ impl Messages {
         }
         let position = self.span.extent().and_then(|extent| self.position.checked_sub(extent));
         let position = position.ok_or(BatchError::Spans)?;
+        let metadata = read_metadata(batch, &mut self.message_offset)?;
         let value = read_value(batch, &mut self.message_offset)?;
         self.left -= 1;
         self.span.count -= 1;
@@ -252,6 +307,7 @@ impl Messages {
             position,
             time_ms: self.time_ms.saturating_sub(self.span.age),
             value,
+            metadata,
         }))
     }
 }
@@ -310,7 +366,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 #[inline]
-fn read_number(bytes: &[u8], offset: &mut usize) -> Result<u64, BatchError> {
+pub(super) fn read_number(bytes: &[u8], offset: &mut usize) -> Result<u64, BatchError> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *bytes.get(*offset).ok_or(BatchError::Number)?;
@@ -324,8 +380,22 @@ fn read_number(bytes: &[u8], offset: &mut usize) -> Result<u64, BatchError> {
     Err(BatchError::Number)
 }
 
+/// Reads the metadata of a message, and returns an empty range if it has none.
 #[inline]
-fn read_value(bytes: &[u8], offset: &mut usize) -> Result<Range<usize>, BatchError> {
+fn read_metadata(batch: &[u8], offset: &mut usize) -> Result<Range<usize>, BatchError> {
+    let has_marker = || batch.get(*offset..).is_some_and(|it| it.starts_with(&METADATA_MARKER));
+    if !(Batch::has_metadata(batch) && has_marker()) {
+        return Ok(0..0);
+    }
+    *offset += METADATA_MARKER.len();
+    let metadata = read_value(batch, offset)?;
+    // Every message has one encoding, so that a copy has the same fingerprint.
+    let is_empty = matches!(batch.get(metadata.clone()), Some([] | [0]));
+    if is_empty { Err(BatchError::Metadata) } else { Ok(metadata) }
+}
+
+#[inline]
+pub(super) fn read_value(bytes: &[u8], offset: &mut usize) -> Result<Range<usize>, BatchError> {
     let length = usize::try_from(read_number(bytes, offset)?).ok();
     let end = length.and_then(|it| offset.checked_add(it)).filter(|end| *end <= bytes.len());
     let end = end.ok_or(BatchError::Messages)?;

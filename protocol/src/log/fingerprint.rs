@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::batch::{BatchBuilder, put_number};
+use super::batch::BatchBuilder;
+use super::message::AsMessage;
 
 /// The maximum size of [`Fingerprint::source`], in bytes.
 pub const FINGERPRINT_SOURCE_BYTES_MAX: usize = 52;
@@ -10,8 +11,8 @@ pub const FINGERPRINT_SOURCE_BYTES_MAX: usize = 52;
 /// Identifies the messages that a named producer has stored. The cluster does not interpret it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fingerprint {
-    /// The CRC-32 of all messages, each preceded by its length as in a batch. It does not depend on
-    /// how the messages were divided into batches.
+    /// The CRC-32 of all messages, each encoded as in a batch. It does not depend on how
+    /// the messages were divided into batches.
     pub checksum: u32,
     /// Where the last message came from, such as a file and an offset. It may be empty.
     pub source: Bytes,
@@ -19,10 +20,10 @@ pub struct Fingerprint {
 
 impl Fingerprint {
     /// Continues `checksum` with one message.
-    pub fn with_message(checksum: u32, message: &[u8]) -> u32 {
-        let mut length = Vec::new();
-        put_number(&mut length, message.len() as u64);
-        continued(continued(checksum, &length), message)
+    pub fn with_message(checksum: u32, message: &(impl AsMessage + ?Sized)) -> u32 {
+        let mut batch = BatchBuilder::new();
+        batch.push(message);
+        Fingerprint::with_batch(checksum, &batch)
     }
 
     /// Continues `checksum` with all messages of a batch.

@@ -13,7 +13,7 @@ pub fn is_log_name(name: &[u8]) -> bool {
         && str::from_utf8(name).is_ok()
 }
 
-pub(super) fn check_log_name(what: &str, name: &[u8]) -> Result<(), Error> {
+pub(crate) fn check_log_name(what: &str, name: &[u8]) -> Result<(), Error> {
     require(is_log_name(name), || {
         let shown = name.get(..LOG_NAME_BYTES_MAX).unwrap_or(name).escape_ascii();
         format!(

@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::action::LogRetention;
 use super::backup::BatchPage;
 use super::fingerprint::Fingerprint;
+use super::prefix::PrefixPage;
 use super::stored_batch::StoredBatch;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::{PROTOCOL_VERSION, frame, kind};
@@ -40,6 +41,8 @@ pub enum LogResponse {
     },
     /// One page of batches for a backup.
     Batches(BatchPage),
+    /// The next messages of the logs under a prefix.
+    PrefixPage(PrefixPage),
 }
 
 /// Consecutive batches of a log. A page with a batch has at least one message from `start` on.
@@ -91,6 +94,8 @@ pub struct ConsumerStatus {
     pub lag: u64,
     /// Whether messages from that position on were discarded.
     pub has_missed: bool,
+    /// The age of the oldest of those retained messages, in milliseconds; 0 without a lag.
+    pub lag_ms: u64,
 }
 
 /// The progress of a named producer.
@@ -107,7 +112,7 @@ pub struct ProducerStatus {
 impl LogResponse {
     /// Returns whether frames of this type hold a `LogResponse`.
     pub fn has_kind(kind: u8) -> bool {
-        (kind::LOG_WRITTEN..=kind::LOG_BATCHES).contains(&kind)
+        (kind::LOG_WRITTEN..=kind::LOG_PREFIX_PAGE).contains(&kind)
     }
 
     /// Returns the response's frame type.
@@ -118,6 +123,7 @@ impl LogResponse {
             LogResponse::List { .. } => kind::LOG_DESCRIPTIONS,
             LogResponse::Producers { .. } => kind::LOG_PRODUCER_LIST,
             LogResponse::Batches(_) => kind::LOG_BATCHES,
+            LogResponse::PrefixPage(_) => kind::LOG_PREFIX_PAGE,
         }
     }
 
@@ -146,6 +152,7 @@ impl LogResponse {
                 producers: reader.list("producers", ProducerStatus::read)?,
             },
             kind::LOG_BATCHES => LogResponse::Batches(BatchPage::read(&mut reader)?),
+            kind::LOG_PREFIX_PAGE => LogResponse::PrefixPage(PrefixPage::read(&mut reader)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -177,7 +184,10 @@ impl LogResponse {
                     out.put_u64_le(number);
                 }
                 out.put_u8(u8::from(page.more));
-                put_list(out, &page.batches, |out, batch| batch.encode_body(out));
+                put_list(out, &page.batches, |out, batch| {
+                    let plain = if version <= 10 { batch.without_metadata() } else { None };
+                    plain.as_ref().unwrap_or(batch).encode_body(out);
+                });
             }
             LogResponse::List { logs, more } => {
                 out.put_u8(u8::from(*more));
@@ -188,6 +198,7 @@ impl LogResponse {
                 put_list(out, producers, |out, producer| producer.encode_body(out));
             }
             LogResponse::Batches(page) => page.encode_body(out),
+            LogResponse::PrefixPage(page) => page.encode_body(out),
         });
     }
 }
@@ -195,7 +206,7 @@ impl LogResponse {
 impl LogStatus {
     /// Returns the size of the status in a page, in bytes.
     pub fn encoded_bytes(&self) -> usize {
-        65 + self.name.len() + self.consumers.iter().map(|it| 21 + it.name.len()).sum::<usize>()
+        65 + self.name.len() + self.consumers.iter().map(|it| 29 + it.name.len()).sum::<usize>()
     }
 
     fn encode_body(&self, kind: u8, out: &mut BytesMut) {
@@ -212,6 +223,7 @@ impl LogStatus {
             out.put_u64_le(consumer.lag);
             if kind == kind::LOG_DESCRIPTIONS {
                 out.put_u8(u8::from(consumer.has_missed));
+                out.put_u64_le(consumer.lag_ms);
             }
         });
     }
@@ -232,6 +244,7 @@ impl LogStatus {
                     position: reader.u64("position")?,
                     lag: reader.u64("lag")?,
                     has_missed: kind == kind::LOG_DESCRIPTIONS && reader.bool("missed")?,
+                    lag_ms: if kind == kind::LOG_DESCRIPTIONS { reader.u64("lag_ms")? } else { 0 },
                 })
             })?,
         })

@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::batch::Batch;
 use crate::codec::{DecodeError, Reader, put_bytes};
 
 /// A batch with its place in a log.
@@ -22,6 +23,13 @@ impl StoredBatch {
     /// Returns the size of the batch in a page, in bytes.
     pub fn encoded_bytes(&self) -> usize {
         StoredBatch::OVERHEAD_BYTES + self.bytes.len()
+    }
+
+    /// Returns the batch without keys and headers, for a client that cannot decode them. Returns
+    /// `None` if the batch has none, or is malformed, which the client then reports.
+    pub(super) fn without_metadata(&self) -> Option<StoredBatch> {
+        let batch = Batch::has_metadata(&self.bytes).then(|| Batch::open(&self.bytes))?;
+        Some(StoredBatch { bytes: batch.and_then(|it| it.without_metadata()).ok()?, ..*self })
     }
 
     pub(super) fn encode_body(&self, out: &mut BytesMut) {

@@ -59,7 +59,7 @@ fn for_each_write(
             visit(&KeyRange::between(start, end))
         }
         Operation::Delete(range) => visit(range),
-        Operation::Require(_) | Operation::Read(_) => Ok(()),
+        Operation::Require(_) | Operation::Read(_) | Operation::LogAppend { .. } => Ok(()),
     })
 }
 

@@ -1,19 +1,31 @@
 //! Tests of the batch format: golden bytes, malformed input, merges and seeks.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use protocol::{
-    BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, StoredBatch, fuzzing,
-    merge_batches,
+    BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, LogPage, LogResponse,
+    Metadata, NewMessage, StoredBatch, frame, fuzzing, merge_batches, message_bytes,
 };
 
-use crate::log_samples::{MERGED_BATCH, PLAIN_BATCH};
+use crate::log_samples::{KEYED_BATCH, MERGED_BATCH, PLAIN_BATCH};
 
 /// Invalid batches, each with the name of its fuzz seed.
-pub(crate) const MALFORMED: [(&str, &[u8], BatchError); 17] = [
+pub(crate) const MALFORMED: [(&str, &[u8], BatchError); 21] = [
+    ("empty_metadata", b"\x01\x01\x01\x00\x01\x00\x80\x00\x01\x00\x00", BatchError::Metadata),
+    ("truncated_key", b"\x01\x01\x01\x00\x01\x00\x80\x00\x02\x03k\x00", BatchError::Metadata),
+    (
+        "header_without_value",
+        b"\x01\x01\x01\x00\x01\x00\x80\x00\x03\x00\x01n\x00",
+        BatchError::Metadata,
+    ),
+    (
+        "binary_header_name",
+        b"\x01\x01\x01\x00\x01\x00\x80\x00\x04\x00\x01\xff\x00\x00",
+        BatchError::Metadata,
+    ),
     ("other_version", b"\x02\x00\x01\x00\x01\x00\x00", BatchError::Version),
-    ("unknown_flag", b"\x01\x01\x01\x00\x01\x00\x00", BatchError::Version),
+    ("unknown_flag", b"\x01\x02\x01\x00\x01\x00\x00", BatchError::Version),
     ("no_span", b"\x01\x00\x00", BatchError::Spans),
     ("empty_span", b"\x01\x00\x01\x00\x00\x00", BatchError::Spans),
     ("last_span_with_distance", b"\x01\x00\x01\x01\x01\x00\x00", BatchError::Spans),
@@ -194,5 +206,39 @@ proptest! {
             bytes[at] = byte;
         }
         fuzzing::batch_decode(&bytes);
+    }
+}
+
+#[test]
+fn keys_and_headers_have_their_golden_bytes_and_are_read_back() {
+    let paid = NewMessage::new("paid").header("id", "a").key("other").key("17");
+    let mut builder = BatchBuilder::new();
+    builder.push(&paid);
+    assert_eq!(builder.bytes(), message_bytes(&paid) + 11);
+    builder.push("sent");
+    builder.push(&NewMessage::new("done").header("id", "a"));
+    assert_eq!(builder.finish().unwrap(), KEYED_BATCH);
+
+    let (mut messages, mut found) = (Batch::open(KEYED_BATCH).unwrap().messages(3, 0), Vec::new());
+    while let Some(message) = messages.next(KEYED_BATCH).unwrap() {
+        let metadata = Metadata::open(&KEYED_BATCH[message.metadata]).unwrap();
+        found.push((metadata.key(), metadata.headers().collect::<Vec<_>>()));
+    }
+    let headers = vec![("id", &b"a"[..])];
+    assert_eq!(found, [(Some(&b"17"[..]), headers.clone()), (None, vec![]), (None, headers)]);
+}
+
+#[test]
+fn reader_of_protocol_10_gets_only_the_values() {
+    let page = |bytes: &'static [u8]| {
+        let batches = vec![StoredBatch { position: 3, time_ms: 0, bytes: bytes.into() }];
+        LogResponse::Page(LogPage { id: 1, start: 1, next: 4, more: false, batches })
+    };
+    let plain = b"\x01\x00\x01\x00\x03\x00\x04paid\x04sent\x04done";
+    for (version, expected) in [(10, &plain[..]), (11, KEYED_BATCH)] {
+        let mut wire = BytesMut::new();
+        page(KEYED_BATCH).encode_for(version, 1, &mut wire);
+        let frame = frame::decode(&mut wire, u32::MAX).unwrap().unwrap();
+        assert_eq!(LogResponse::decode(frame.header.kind, frame.body), Ok(page(expected)));
     }
 }

@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 95] = [
+pub(crate) const KINDS: [(u8, &str); 97] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -108,6 +108,7 @@ pub(crate) const KINDS: [(u8, &str); 95] = [
     (kind::LOG_PREVIEW, "LogPreview"),
     (kind::LOG_SCAN, "LogScan"),
     (kind::LOG_CHANGES, "LogChanges"),
+    (kind::LOG_READ_PREFIX, "LogReadPrefix"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -145,6 +146,7 @@ pub(crate) const KINDS: [(u8, &str); 95] = [
     (kind::LOG_DESCRIPTIONS, "LogDescriptions"),
     (kind::LOG_PRODUCER_LIST, "LogProducerList"),
     (kind::LOG_BATCHES, "LogBatches"),
+    (kind::LOG_PREFIX_PAGE, "LogPrefixPage"),
     (kind::ERROR, "Error"),
 ];
 

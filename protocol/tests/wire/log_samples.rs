@@ -5,7 +5,7 @@ use protocol::{
     BackupBatch, BatchPage, Condition, ConsumerStatus, CursorKind, Fingerprint, KeyRange,
     LogAction, LogBatches, LogChanges, LogOperation, LogPage, LogPlace, LogRead, LogRequest,
     LogResponse, LogRetention, LogScan, LogStart, LogStatus, LogWrite, Operation, Origin,
-    ProducerStatus, RetentionChange, StoredBatch,
+    PrefixPage, PrefixRead, ProducerStatus, RetentionChange, StoredBatch,
 };
 
 /// A batch of the messages `paid`, the empty one, and `sent`.
@@ -14,6 +14,11 @@ pub(crate) const PLAIN_BATCH: &[u8] = b"\x01\x00\x01\x00\x03\x00\x04paid\x00\x04
 /// The merge of [`PLAIN_BATCH`] and a batch of `done` that is 288 positions and 1 s later.
 pub(crate) const MERGED_BATCH: &[u8] =
     b"\x01\x00\x02\xa0\x02\x03\xe8\x07\x00\x01\x00\x04paid\x00\x04sent\x04done";
+
+/// A batch of `paid` with the key `17` and the header `id: a`, of `sent`, and of `done` with only that
+/// header.
+pub(crate) const KEYED_BATCH: &[u8] =
+    b"\x01\x01\x01\x00\x03\x00\x80\x00\x08\x0317\x02id\x01a\x04paid\x04sent\x80\x00\x06\x00\x02id\x01a\x04done";
 
 const TIME_MS: u64 = 1_700_000_000_000;
 const RETENTION: LogRetention = LogRetention { age_ms: 60_000, bytes: 1 << 30 };
@@ -34,6 +39,18 @@ pub(crate) fn requests() -> Vec<(&'static str, LogRequest)> {
         ("log_read_position", read(7, LogStart::Position(11), true)),
         ("log_read_time", read(0, LogStart::Time(TIME_MS), false)),
         ("log_read_end", read(0, LogStart::End, true)),
+        ("log_read_last", read(0, LogStart::Last(20), false)),
+        (
+            "log_read_prefix",
+            LogRequest::ReadPrefix(PrefixRead {
+                prefix: "or".into(),
+                start,
+                wait: true,
+                skip: false,
+                token: "token".into(),
+                consumer: Some(("billing".into(), 9)),
+            }),
+        ),
         ("log_list", LogRequest::List(KeyRange::prefix("or"))),
         ("log_consume", LogRequest::Read(consume)),
         (
@@ -87,6 +104,7 @@ fn writes() -> Vec<(&'static str, LogWrite)> {
     vec![
         ("log_append", one(append(None))),
         ("log_append_after", append_after),
+        ("log_append_keyed", one(LogAction::Append { batch: KEYED_BATCH.into(), last: None })),
         ("log_open", one(LogAction::Open { kind: consumer, name: "billing".into() })),
         ("log_produce", LogWrite::new("orders", [advance(producer, "shop"), append(None)])),
         ("log_commit", commit),
@@ -128,6 +146,19 @@ pub(crate) fn responses() -> Vec<(&'static str, LogResponse)> {
         ("log_batches", LogResponse::Batches(backup)),
         ("log_written", LogResponse::Written { revision: 12, number: 10, bytes_max: 1 << 20 }),
         ("log_page", LogResponse::Page(page)),
+        (
+            "log_prefix_page",
+            LogResponse::PrefixPage(PrefixPage {
+                start: 302,
+                next: 304,
+                more: true,
+                token: "token".into(),
+                batches: vec![(
+                    "orders".into(),
+                    StoredBatch { position: 303, time_ms: TIME_MS, bytes: KEYED_BATCH.into() },
+                )],
+            }),
+        ),
         ("log_page_empty", LogResponse::Page(empty)),
         ("log_descriptions", list(true)),
         ("log_producer_list", LogResponse::Producers { producers, more: true }),
@@ -153,6 +184,7 @@ pub(crate) fn list(has_missed: bool) -> LogResponse {
             position: 13,
             lag: 4,
             has_missed,
+            lag_ms: if has_missed { 2_500 } else { 0 },
         }],
     };
     LogResponse::List { logs: vec![status], more: true }

@@ -167,8 +167,8 @@ fn unknown_action_or_start_is_rejected() {
     let action = [&[0; 28][..], b"\x01\0\0\0\x01\0\0\0l\xff"].concat();
     let error = DecodeError::BadField { field: "log operation", value: 255 };
     assert_eq!(LogRequest::decode(kind::LOG_WRITE, action.into()), Err(error));
-    let start = Bytes::from_static(b"\x01\0\0\0l\0\0\0\0\0\0\0\0\x04\0");
-    let error = DecodeError::BadField { field: "start", value: 4 };
+    let start = Bytes::from_static(b"\x01\0\0\0l\0\0\0\0\0\0\0\0\x05\0");
+    let error = DecodeError::BadField { field: "start", value: 5 };
     assert_eq!(LogRequest::decode(kind::LOG_READ, start), Err(error));
 }
 

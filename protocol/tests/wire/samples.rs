@@ -247,6 +247,13 @@ fn writes() -> Vec<(&'static str, Request)> {
             "transaction_on_counter",
             Request::Transaction { origin: ORIGIN, operations: on_counter() },
         ),
+        (
+            "transaction_log_append",
+            Request::Transaction {
+                origin: ORIGIN,
+                operations: vec![Operation::log_append_after("orders", 9, ["paid", "", "sent"])],
+            },
+        ),
     ]
 }
 
@@ -260,7 +267,7 @@ fn on_values() -> Vec<Operation> {
 }
 
 /// Returns sample operations for a transaction. Together with `on_values` and `on_counter`,
-/// they cover every type of operation and condition.
+/// they cover every type of condition, and of operation on keys.
 fn operations() -> Vec<Operation> {
     let jobs = || KeyRange::prefix("jobs/");
     let every = |property, relation, number| Condition::every(jobs(), property, relation, number);
@@ -439,6 +446,13 @@ fn replies() -> Vec<(&'static str, Response)> {
         ("compared_not_swapped", swapped(false, 9)),
         ("compacted", Response::Compacted { revision: 9 }),
         ("transaction_done", Response::Transaction { revision: 12, results: results() }),
+        (
+            "transaction_appended",
+            Response::Transaction {
+                revision: 12,
+                results: vec![OperationResult::Appended { first: 10, last: 12 }],
+            },
+        ),
         ("jumped_ahead", Response::JumpedAhead { revision: 1 << 40 }),
         ("got", Response::Get { revision: 12, item: Some(item("Berlin")) }),
         ("got_nothing", Response::Get { revision: 12, item: None }),

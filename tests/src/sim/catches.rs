@@ -115,6 +115,7 @@ pub const ALL: &[Catch] = &[
     within(5, Profile::Logs, "LogBatchRepeated"),
     within(5, Profile::Logs, "LogEpochIgnored"),
     within(5, Profile::Logs, "LogTrimUnreported"),
+    within(5, Profile::Logs, "PrefixAppendIgnored"),
     within(5, Profile::Clocks, "LeaderClockTrusted"),
     within(20, Profile::Quota, "ForecastIgnoresUnapplied"),
     within(5, Profile::Quota, "QuotaIgnoresUnapplied"),

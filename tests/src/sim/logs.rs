@@ -6,6 +6,8 @@
 //! | `copy` | The commits of that consumer | A reader that follows it |
 //! | `trimmed` | A named producer; a trimmer and retention shorten it | A slow reader |
 //!
+//! One more reader follows all three logs in commit order.
+//!
 //! All clients use the production client core. Each writer is replaced again and again, and its
 //! predecessor either crashes or continues as a zombie. Messages are numbered consecutively, so a
 //! reader notices every loss, repetition and reordering. After the faults, the pipeline must deliver
@@ -14,6 +16,7 @@
 use protocol::{CursorKind, LogStart};
 
 use self::model::Model;
+use self::prefix_reader::PrefixReader;
 use self::process::Process;
 use self::reader::Reader;
 use self::trimmer::Trimmer;
@@ -24,6 +27,7 @@ use super::profile::Plan;
 use super::random::Random;
 
 mod model;
+mod prefix_reader;
 mod process;
 mod reader;
 mod trimmer;
@@ -32,8 +36,8 @@ mod writer;
 /// The interval at which the clients act, in microseconds.
 pub const TICK_US: u64 = 5_000;
 
-/// The number of client processes: two for each writer, one for each log's reader, and the trimmer.
-pub const PROCESSES: usize = 10;
+/// The number of client processes: two for each writer, one for each reader, and the trimmer.
+pub const PROCESSES: usize = 11;
 
 /// The number of messages that each producer must add after the faults have stopped.
 const FINAL_MESSAGES: u64 = 10;
@@ -58,6 +62,7 @@ pub struct Pipeline {
     models: [Model; 3],
     roles: [Role; 3],
     readers: [Option<Reader>; 3],
+    prefix_reader: PrefixReader,
     trimmer: Trimmer,
 }
 
@@ -91,6 +96,7 @@ impl Pipeline {
                 Some(Reader::new(LogStart::Beginning, Some(0), FAST_PAUSE_US)),
                 Some(Reader::new(LogStart::Beginning, None, SLOW_PAUSE_US)),
             ],
+            prefix_reader: PrefixReader::default(),
             trimmer: Trimmer::default(),
         };
         (pipeline, clients)
@@ -104,6 +110,7 @@ impl Pipeline {
     /// Starts to read all logs from the beginning.
     pub fn audit(&mut self) {
         self.stage = Stage::Auditing;
+        self.prefix_reader = PrefixReader::default();
         self.readers = self.models.each_ref().map(|model| {
             let first = (!model.is_trimmed).then_some(0);
             Some(Reader::new(LogStart::Beginning, first, FAST_PAUSE_US))
@@ -113,7 +120,8 @@ impl Pipeline {
     /// Describes the progress, for a failure message.
     pub fn describe(&self) -> String {
         let logs = self.models.each_ref().map(Model::describe).join(", ");
-        format!("pipeline {:?}: {logs}, readers {:?}", self.stage, self.readers)
+        let Pipeline { stage, readers, prefix_reader, .. } = self;
+        format!("pipeline {stage:?}: {logs}, readers {readers:?}, {prefix_reader:?}")
     }
 
     /// Checks the results that have arrived, and sends the requests that are due.
@@ -131,7 +139,9 @@ impl Pipeline {
             ctx.oracle.fail(|| format!("pipeline: {reason}"));
         }
         let mut readers = self.readers.iter().zip(&self.models);
-        if readers.all(|(reader, model)| reader.as_ref().is_none_or(|it| it.is_done(model))) {
+        if readers.all(|(reader, model)| reader.as_ref().is_none_or(|it| it.is_done(model)))
+            && self.prefix_reader.is_done(&self.models)
+        {
             self.stage = Stage::Idle;
             // Closing the connections ends the waiting reads, which the next phase would await.
             for client in clients {
@@ -141,9 +151,11 @@ impl Pipeline {
     }
 
     fn run_clients(&mut self, clients: &mut [Client], ctx: &mut Context) -> Result<(), String> {
-        let Pipeline { stage, random, plan, models, roles, readers, trimmer } = self;
+        let Pipeline { stage, random, plan, models, roles, readers, prefix_reader, trimmer } = self;
         let (writing, others) = clients.split_at_mut(2 * roles.len());
         let (trimming, reading) = others.split_first_mut().expect("the trimmer has a client");
+        let (merging, reading) = reading.split_last_mut().expect("each reader has a client");
+        prefix_reader.tick(&mut Process::new(merging, ctx, random, plan), models)?;
         for ((reader, model), client) in readers.iter_mut().zip(models.iter_mut()).zip(reading) {
             if let Some(reader) = reader {
                 reader.tick(&mut Process::new(client, ctx, random, plan), model)?;

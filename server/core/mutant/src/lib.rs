@@ -38,6 +38,8 @@ mutants! {
     LogEpochIgnored,
     /// A reader that a trim has overtaken continues without an error.
     LogTrimUnreported,
+    /// A reader of a prefix overlooks the logs that were appended to since its last page.
+    PrefixAppendIgnored,
     /// Snapshots omit the cached responses of sessions (P44).
     SnapshotWithoutAnswers,
     /// Snapshots omit the locks (P46).

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use bytes::BytesMut;
@@ -516,7 +515,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn cluster_time_ms(&self) -> u64 {
-        self.service.replica.signals.time_ms.load(Ordering::Relaxed)
+        self.service.cluster_time_ms()
     }
 }
 

@@ -39,8 +39,10 @@ mod kv;
 mod lease_page;
 mod locks;
 mod log;
+mod log_appends;
 mod log_backup;
 mod log_page;
+mod log_prefix;
 mod packed;
 mod page;
 mod range;
@@ -58,6 +60,7 @@ use fetch::Partial;
 pub(crate) use kv::KvQuery;
 pub(crate) use log::{LogQuery, LogWait};
 pub(crate) use log_backup::BatchQuery;
+pub(crate) use log_prefix::{MergeCache, PrefixQuery};
 use page::Page;
 pub(crate) use transaction::{ReadOnlyTxn, TxnRecord};
 pub(crate) use unlocked::Unlocked;
@@ -101,6 +104,8 @@ pub(crate) enum Query {
     Watch(Watch),
     /// Reads one page of a log.
     Log(Box<LogRead>),
+    /// Reads one page of all logs under a prefix.
+    Prefix(Box<PrefixQuery>),
     /// Lists one page of the logs whose names are in this range.
     Logs(Box<LogQuery>),
     /// Reads one page of the batches of logs, for a backup.
@@ -289,6 +294,17 @@ impl Query {
             || matches!(self, Query::Transaction(_))
     }
 
+    /// Returns whether the query reads a log that may have got a message after `revision`. An append
+    /// to an extent changes no key, so a watch does not show it.
+    pub(crate) fn may_have_appends(&self, state: &State, revision: u64) -> bool {
+        if let Query::Prefix(query) = self {
+            return query.may_have_appends(state, revision);
+        }
+        let Query::Log(read) = self else { return false };
+        let log = state.log(&read.log).and_then(|log| state.stored_log(&read.log, log.id()));
+        log.is_some_and(|log| log.last_revision() > revision)
+    }
+
     /// Returns the revision of the write whose results the query builds, if it builds any.
     pub(crate) fn applied_revision(&self) -> Option<u64> {
         if let Query::Kv(query) = self {
@@ -302,6 +318,9 @@ impl Query {
     pub(crate) fn result_bytes(&self) -> usize {
         if let Query::Transaction(record) = self {
             return record.bytes();
+        }
+        if let Query::Prefix(query) = self {
+            return query.bytes();
         }
         if let Query::Kv(query) = self { query.bytes() } else { 0 }
     }
@@ -349,6 +368,7 @@ impl View<'_> {
                 events.map(|it| Reply::of(it.into_page()))
             }
             Query::Log(read) => self.read_log(*read, &mut usage.budget)?,
+            Query::Prefix(query) => self.read_prefix(query, usage)?,
             Query::Batches(query) => self.read_batches(&query, usage)?,
             Query::Logs(query) => {
                 Step::Done(Reply::Result(self.describe_logs(&query, &mut usage.budget)))
@@ -555,6 +575,7 @@ pub(crate) fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> 
         | Query::LeasePage { .. }
         | Query::Log(_)
         | Query::Logs(_)
+        | Query::Prefix(_)
         | Query::Quotas
         | Query::ReadOnly(_)
         | Query::Readers

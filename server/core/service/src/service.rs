@@ -29,6 +29,7 @@ use crate::inbox::Inbox;
 use crate::limits::admission::Shares;
 use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
 use crate::limits::inline_slots::InlineSlots;
+use crate::read::MergeCache;
 use crate::watch::MatchPass;
 
 mod availability;
@@ -128,12 +129,18 @@ pub struct Service {
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     /// Caches [`Service::has_history`], which locks the state, once it is true.
     pub(crate) has_history: AtomicBool,
+    pub(crate) merges: MergeCache,
     pub(crate) limits: Limits,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node: u64,
 }
 
 impl Service {
+    /// Returns the cluster time, in milliseconds since the Unix epoch.
+    pub(crate) fn cluster_time_ms(&self) -> u64 {
+        self.replica.signals.time_ms.load(Ordering::Relaxed)
+    }
+
     /// Creates the service of a replica.
     pub fn new(replica: ReplicaView, options: ServiceOptions) -> Arc<Service> {
         let ServiceOptions {
@@ -161,6 +168,7 @@ impl Service {
             clock,
             user_changes: tokio::sync::Mutex::default(),
             has_history: AtomicBool::new(false),
+            merges: MergeCache::default(),
             limits,
             cluster_id,
             node,

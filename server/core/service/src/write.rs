@@ -267,10 +267,11 @@ pub(crate) fn plan_lease_command(
 
 fn plan_transaction(
     origin: protocol::Origin,
-    operations: Vec<Operation>,
+    mut operations: Vec<Operation>,
     reachable_level: u16,
     command: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
+    log::prepare_appends(&mut operations)?;
     command.authorizer.check_reads(&operations)?;
     // A transaction with a session goes through the log, where it uses up its sequence number.
     if origin == protocol::Origin::NONE && ReadOnlyTxn::accepts(&operations) {

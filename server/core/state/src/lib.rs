@@ -112,14 +112,14 @@ pub use level::{
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
-pub use log_view::{BatchRef, LogView, log_name_id, log_tail_keys};
+pub use log_view::{BatchRef, LogView, Loss, PrefixReader, log_name_id, log_tail_keys};
 pub use logs::{
     BatchInfo, BatchRead, InvalidExtent, LogHold, LogValue, LogValueRead, PackTask, StoredLog,
     ValueContent, fits_extent,
 };
 pub use machine::{
-    ApplyError, CursorAdvance, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask, QuotaCharge,
-    QuotaCharges, QuotaEstimate, ReservedKeys, State, UnappliedWrites,
+    ApplyError, CursorAdvance, DeletedLog, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask,
+    QuotaCharge, QuotaCharges, QuotaEstimate, ReservedKeys, State, UnappliedWrites,
 };
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,

@@ -20,6 +20,9 @@ use crate::store::Store;
 use crate::value::{Stored, ValueRef};
 
 mod batch_keys;
+mod progress;
+
+pub use progress::{Loss, PrefixReader};
 
 /// The resolution of the age limit, in milliseconds. A log is trimmed at most this often for its age.
 const AGE_STEP_MS: u64 = 1_000;
@@ -182,7 +185,7 @@ impl<'a> LogView<'a> {
     pub fn preview(mut self, change: RetentionChange, now_ms: u64) -> LogStatus {
         self.head.retention = change.applied_to(self.head.retention);
         self.head = self.head_from(self.retained_from(now_ms));
-        self.status()
+        self.status(now_ms)
     }
 
     /// Iterates over the stored values, from the one that holds or follows `position`.
@@ -225,13 +228,13 @@ impl<'a> LogView<'a> {
         self.first_where(|batch| batch.mark.time_ms >= time_ms)
     }
 
-    /// Returns the log's extent, retention and consumers.
-    pub fn status(&self) -> LogStatus {
+    /// Returns the log's extent, retention and consumers at the time `now_ms`.
+    pub fn status(&self, now_ms: u64) -> LogStatus {
         let first = self.batch_from(self.beginning());
         let consumers = self.cursors(CursorKind::Consumer, &[]).map(|(name, cursor)| {
             let position = cursor.progress;
-            let (lag, has_missed) = (self.count_from(position), self.has_overtaken(position));
-            ConsumerStatus { name, position, lag, has_missed }
+            let (lag, lag_ms) = self.lag(position, now_ms);
+            ConsumerStatus { name, position, lag, has_missed: self.has_overtaken(position), lag_ms }
         });
         LogStatus {
             name: Bytes::copy_from_slice(self.name()),

@@ -37,7 +37,7 @@ mod verify;
 mod view;
 
 pub use apply::ApplyError;
-pub use logs::{CursorAdvance, MergeTask};
+pub use logs::{CursorAdvance, DeletedLog, MergeTask};
 pub use memory::MemoryUsage;
 pub use quota::{
     Growth, KeyClass, KeyGrowth, QuotaCharge, QuotaCharges, QuotaEstimate, UnappliedWrites,

@@ -247,9 +247,9 @@ impl<'a> Operations<'a> {
 
     /// Returns whether the operations are canonically encoded and within the limits.
     pub(crate) fn is_valid(self) -> bool {
-        // The outcome of a transaction has room for its branches or for a position.
+        // An outcome with a position has room for only a few branches, and only for logs.
         self.check(false, 0).is_some()
-            && !(self.has_appends() && self.count_branches() > 0)
+            && !(self.has_appends() && self.count_branches() > 0 && !self.is_log_write())
             && self.has_logs_in_place()
     }
 
@@ -263,6 +263,7 @@ impl<'a> Operations<'a> {
             (branches, kind_max) = (branches + u32::from(kind == IF), kind.max(kind_max));
         }
         match kind_max {
+            LOG.. if self.has_logs_of_release_0_2() => RELEASE_0_2_LEVEL,
             LOG.. => LOG_LEVEL,
             APPEND => APPEND_LEVEL,
             LEASE_CONDITION.. => LEASE_LEVEL,

@@ -64,6 +64,8 @@ pub enum Outcome {
         revision: u64,
         /// The position of the first record or message, or the progress of a cursor that was opened.
         position: u64,
+        /// One bit for each `if`, as in [`Outcome::Transaction`].
+        branches: u16,
     },
     /// An operation failed, and the transaction was rolled back.
     TransactionUndone {
@@ -344,7 +346,9 @@ impl Outcome {
             Outcome::Transaction { revision, changed, branches } => {
                 Some([if changed { 10 } else { 11 }, revision, branches])
             }
-            Outcome::Appended { revision, position } => Some([14, revision, position]),
+            Outcome::Appended { revision, position, branches } => {
+                Some([14 + (u64::from(branches) << 16), revision, position])
+            }
             Outcome::TransactionUndone { revision, operation, why } => {
                 Some([12, revision, u64::from(operation) | (why as u64) << 32])
             }
@@ -389,7 +393,10 @@ impl Outcome {
             8 => Outcome::Released,
             9 => Outcome::NotHolder,
             13 => Outcome::LimitDiffers,
-            14 => Outcome::Appended { revision: first, position: second },
+            _ if tag & 0xffff == 14 => {
+                let branches = u16::try_from(tag >> 16).ok()?;
+                Outcome::Appended { revision: first, position: second, branches }
+            }
             10 | 11 => {
                 Outcome::Transaction { revision: first, changed: tag == 10, branches: second }
             }

@@ -324,10 +324,11 @@ impl TransactionPlan {
 
     /// Returns the outcome of the committed transaction.
     pub(crate) fn outcome(&self, revision: u64, changed: bool) -> Outcome {
-        if let Some(position) = self.first_position {
-            return Outcome::Appended { revision, position };
-        }
         let branches = self.branches.words.first().copied().unwrap_or(0);
+        if let Some(position) = self.first_position {
+            let branches = u16::try_from(branches).expect("few branches stand beside an append");
+            return Outcome::Appended { revision, position, branches };
+        }
         Outcome::Transaction { revision, changed, branches }
     }
 }
@@ -517,7 +518,7 @@ impl Execution<'_, '_> {
             Operation::Log(operation) => {
                 return self
                     .execute_log(placed, &operation)
-                    .map_err(|why| Failed { number: 0, why });
+                    .map_err(|why| Failed { number: operation.number(), why });
             }
         }
         Ok(Progress::Whole)

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use protocol::{
-    ClientLoad, Expiry, Item, LockClaimant, LockMode, LockStatus, NodeStatus, PeerState,
-    PeerStatus, QuotaStatus, Role,
+    ClientLoad, ConsumerStatus, Expiry, Item, LockClaimant, LockMode, LockStatus, LogRetention,
+    LogStatus, NodeStatus, PeerState, PeerStatus, QuotaStatus, Role,
 };
 use serde_json::{Map, Value, json};
 
@@ -258,4 +258,34 @@ pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
         Ok(text) => object.insert(name.to_owned(), Value::from(text)),
         Err(_) => object.insert(format!("{name}_hex"), Value::from(HEXLOWER.encode(bytes))),
     };
+}
+
+/// Describes a log and its consumers. Their names are always UTF-8, so they need no `_hex` form.
+pub fn log_json(log: &LogStatus) -> Value {
+    let consumer = |it: &ConsumerStatus| {
+        json!({
+            "name": String::from_utf8_lossy(&it.name),
+            "position": it.position,
+            "lag": it.lag,
+            "lag_ms": it.lag_ms,
+            "missed": it.has_missed,
+        })
+    };
+    json!({
+        "name": String::from_utf8_lossy(&log.name),
+        "first": log.first,
+        "last": log.last,
+        "messages": log.messages,
+        "bytes": log.bytes,
+        "retention": retention_json(log.retention),
+        "restoring": log.is_restoring,
+        "producers": log.producers,
+        "consumers": log.consumers.iter().map(consumer).collect::<Value>(),
+    })
+}
+
+/// Describes a log's retention limits. An absent limit is `null`.
+pub fn retention_json(retention: LogRetention) -> Value {
+    let limit = |limit: u64| (limit > 0).then_some(limit);
+    json!({ "age_ms": limit(retention.age_ms), "bytes": limit(retention.bytes) })
 }

@@ -1,8 +1,11 @@
 //! The metrics of logs and their consumers.
 
+use std::time::Duration;
+
+use protocol::ConsumerStatus;
 use service::{LogSummary, LogSurvey};
 
-use super::metric::{Kind, Metric, Sample};
+use super::metric::{Kind, Metric, Sample, Value};
 use super::snapshot::Snapshot;
 
 pub(super) const LOG_METRICS: &[Metric] = &[
@@ -21,16 +24,15 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &["log", "consumer"],
         help: "Retained messages that each named consumer has not committed",
+        read: |snapshot| per_consumer(snapshot, |consumer| consumer.lag.into()),
+    },
+    Metric {
+        name: "holdfast_log_consumer_lag_seconds",
+        kind: Kind::Gauge,
+        labels: &["log", "consumer"],
+        help: "Age of the oldest retained message that each named consumer has not committed",
         read: |snapshot| {
-            let logs = consumed_logs(snapshot).map(|log| &log.status);
-            let consumers = logs.flat_map(|log| log.consumers.iter().map(move |it| (log, it)));
-            let samples = consumers.map(|(log, consumer)| {
-                Sample::labelled(
-                    [&label(snapshot, &log.name), &label(snapshot, &consumer.name)],
-                    consumer.lag,
-                )
-            });
-            samples.collect()
+            per_consumer(snapshot, |it| Duration::from_millis(it.lag_ms).as_secs_f64().into())
         },
     },
     Metric {
@@ -63,6 +65,16 @@ pub(super) const LOG_METRICS: &[Metric] = &[
 
 fn consumed_logs(snapshot: &Snapshot) -> impl Iterator<Item = &LogSummary> {
     snapshot.logs.iter().flat_map(|survey| &survey.consumed)
+}
+
+fn per_consumer(snapshot: &Snapshot, value: fn(&ConsumerStatus) -> Value) -> Vec<Sample> {
+    let logs = consumed_logs(snapshot).map(|log| &log.status);
+    let consumers = logs.flat_map(|log| log.consumers.iter().map(move |it| (log, it)));
+    let samples = consumers.map(|(log, consumer)| {
+        let labels = [&log.name, &consumer.name].map(|name| label(snapshot, name));
+        Sample::labelled([&labels[0], &labels[1]], value(consumer))
+    });
+    samples.collect()
 }
 
 fn per_log<'a>(

@@ -63,7 +63,8 @@ impl<'a> Process<'a> {
     }
 
     pub(super) fn submit(&mut self, request: LogRequest) -> Ticket {
-        let is_waiting = matches!(&request, LogRequest::Read(read) if read.wait);
+        let is_waiting = matches!(&request, LogRequest::Read(read) if read.wait)
+            || matches!(&request, LogRequest::ReadPrefix(read) if read.wait);
         let timeout_us =
             if is_waiting { WAIT_TIMEOUT_US } else { self.random.within(&self.plan.deadline_us) };
         let now = Micros(self.now_us());

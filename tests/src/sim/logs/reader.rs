@@ -172,7 +172,7 @@ impl Reader {
 }
 
 /// Adds the messages of `stored` from the position `start` on, and returns its number of spans.
-fn unpack(
+pub(super) fn unpack(
     stored: &StoredBatch,
     start: u64,
     model: &mut Model,

@@ -337,7 +337,7 @@ impl Authorizer {
     }
 
     /// Checks that the client may read the log with this name, and wait for its messages.
-    pub(crate) fn check_log_read(&self, name: &[u8]) -> Result<(), Error> {
+    fn check_log_read(&self, name: &[u8]) -> Result<(), Error> {
         self.check_restored()?;
         self.check(&Permission::key(Verb::Read, name))
     }
@@ -379,6 +379,10 @@ impl Authorizer {
             }
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
             Query::Log(read) => self.check_log_read(&read.log),
+            Query::Prefix(query) => {
+                self.check_restored()?;
+                self.check_log_query(&LogQuery::List(query.names()))
+            }
             Query::Logs(query) => self.check_log_query(query),
             Query::Batches(query) => self.check_batch_query(query),
             Query::Count(count) => keys(Verb::Read, &count.range),
@@ -462,6 +466,7 @@ impl Authorizer {
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
             | Operation::PutNumbered { .. }
+            | Operation::LogAppend { .. }
             | Operation::Advance { .. } => Ok(()),
             _ => unreachable!("the server handles every operation of the protocol"),
         })

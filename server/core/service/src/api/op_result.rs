@@ -61,6 +61,7 @@ impl OpResult {
             OpResult::Log(LogResponse::Producers { producers, .. }) => {
                 OVERHEAD_BYTES + producers.iter().map(ProducerStatus::encoded_bytes).sum::<usize>()
             }
+            OpResult::Log(LogResponse::PrefixPage(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
             OpResult::Log(LogResponse::Batches(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
@@ -107,7 +108,10 @@ fn results_bytes(results: &[OperationResult]) -> usize {
         OperationResult::If { results, .. } => results_bytes(results),
         OperationResult::Read { items, .. } => items_bytes(items),
         OperationResult::Created(key) => key.len(),
-        OperationResult::Done | OperationResult::Deleted(_) | OperationResult::Added(_) => 0,
+        OperationResult::Done
+        | OperationResult::Deleted(_)
+        | OperationResult::Added(_)
+        | OperationResult::Appended { .. } => 0,
         _ => unreachable!("the server handles every result of the protocol"),
     };
     size_of_val(results) + results.iter().map(nested_bytes).sum::<usize>()

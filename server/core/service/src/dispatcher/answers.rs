@@ -138,7 +138,7 @@ impl<S: ReplySink> Dispatcher<S> {
             ) if BulkRequest::has_kind(pending.kind) => {
                 return self.reply_value(pending, OpResult::Bulk(BulkResponse::Done));
             }
-            Answer::Outcome(Outcome::Appended { revision, position })
+            Answer::Outcome(Outcome::Appended { revision, position, .. })
                 if pending.kind == kind::LOG_WRITE =>
             {
                 return self.complete_log_write(pending, revision, position);

@@ -17,12 +17,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use protocol::{ChangePosition, LogRead, Watch};
+use protocol::{ChangePosition, Watch};
 use state::mutant::{self, Mutant};
 
 use super::inflight::{PendingRequest, Route};
 use crate::api::watch_policy::WatchPolicy;
 use crate::queue::WatchKey;
+use crate::read::Query;
 use crate::watch::Parked;
 
 /// The position and delivery state of one watch, which is either a stream or a long poll.
@@ -49,7 +50,7 @@ pub(super) struct Cursor {
     pub(super) policy: WatchPolicy,
     /// The read of a log that this long poll has suspended. When the poll ends, that read runs
     /// instead of a page of events being sent.
-    pub(super) log_read: Option<Box<LogRead>>,
+    pub(super) log_read: Option<Box<Query>>,
     is_parked: bool,
 }
 

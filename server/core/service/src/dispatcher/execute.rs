@@ -82,7 +82,9 @@ impl<S: ReplySink> Dispatcher<S> {
         let valid = admitted.and_then(|()| request.validate(&self.service.limits));
         let compared = compared_log(&request);
         match (
-            valid.and_then(|()| plan_log(request, &self.authorizer, &mut self.commands)),
+            valid.and_then(|()| {
+                plan_log(request, &self.authorizer, &self.service.merges, &mut self.commands)
+            }),
             compared,
         ) {
             (Ok(Plan::Write { room, level, .. }), Some(log)) => {

@@ -1,5 +1,7 @@
 //! Tests of one connection's dispatcher. Each test plays the part of the replica.
 
+use std::sync::atomic::Ordering;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 

@@ -136,7 +136,7 @@ impl<S: ReplySink> Dispatcher<S> {
             return false;
         };
         let cursor = self.remove_watch(key).expect("the cursor was just found");
-        self.confirmed.push(Read { pending: cursor.pending, query: Query::Log(read) });
+        self.confirmed.push(Read { pending: cursor.pending, query: *read });
         true
     }
 
@@ -413,12 +413,8 @@ impl<S: ReplySink> Dispatcher<S> {
         let state = service.replica.read_state();
         let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
-        // An append to an extent changes no key, so it is no event.
         if let Some((read, after)) = cursor.log_read.as_ref().zip(cursor.watch.after)
-            && state
-                .log(&read.log)
-                .and_then(|log| state.stored_log(&read.log, log.id()))
-                .is_some_and(|log| log.last_revision() > after.revision)
+            && read.may_have_appends(&state, after.revision)
         {
             drop(state);
             self.resume_log_read(key);
@@ -545,7 +541,7 @@ impl<S: ReplySink> Dispatcher<S> {
             if *policy == WatchPolicy::Native { hide_unless_backup } else { hide_reserved_keys };
         hide(range, self.authorizer.range_boundaries());
         let allowed = match log_read {
-            Some(read) => self.authorizer.check_log_read(&read.log),
+            Some(read) => self.authorizer.check_query(read),
             None => self.authorizer.check_watch(range),
         };
         if let Err(error) = allowed {

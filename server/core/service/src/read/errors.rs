@@ -63,6 +63,9 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
                 "the leader is behind with merging this log's small batches, or has just restored it",
             );
         }
+        AbortReason::LogChanged if operation > 0 => {
+            (ErrorCode::ConditionFailed, "the log's last position is not the required one")
+        }
         AbortReason::LogChanged => {
             let message = "the log's last position is not the required one";
             return Error::not_done(ErrorCode::ConditionFailed, message);

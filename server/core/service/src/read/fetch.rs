@@ -11,6 +11,7 @@ use super::batch_page::UnfinishedBatches;
 use super::errors::explain;
 use super::kv::KvQuery;
 use super::log_page::UnfinishedPage;
+use super::log_prefix::page::UnfinishedPrefixPage;
 use super::page::MissingValues;
 use super::transaction::for_each_read;
 use super::{Query, Step, TxnRecord};
@@ -35,6 +36,8 @@ pub(super) enum Partial {
     Transaction(TxnRecord),
     /// A page of a log.
     Log(UnfinishedPage),
+    /// A page of the logs under a prefix.
+    Prefix(UnfinishedPrefixPage),
     /// A page of batches for a backup.
     Batches(UnfinishedBatches),
 }
@@ -60,7 +63,7 @@ impl Fetch {
         match &self.partial {
             Partial::Kv(query) => query.bytes(),
             Partial::Transaction(record) => record.bytes(),
-            Partial::Log(_) | Partial::Batches(_) => self.bytes(),
+            Partial::Log(_) | Partial::Prefix(_) | Partial::Batches(_) => self.bytes(),
             Partial::Result(_) => 0,
         }
     }
@@ -90,6 +93,7 @@ impl Fetch {
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
             Partial::Transaction(record) => Step::Unfinished(Query::Transaction(record)),
             Partial::Log(page) => Step::Done(page.finish()?),
+            Partial::Prefix(page) => Step::Done(page.finish()?),
             Partial::Batches(page) => Step::Done(page.finish()?),
         })
     }
@@ -101,7 +105,9 @@ impl Fetch {
             | Partial::Transaction(TxnRecord { revision, .. }) => explain(Some(*revision), error),
             // The reads have set their watches, so they must not be repeated.
             Partial::Result(OpResult::Znode(_)) => Error { certainty: Certainty::Done, ..error },
-            Partial::Result(_) | Partial::Log(_) | Partial::Batches(_) => error,
+            Partial::Result(_) | Partial::Log(_) | Partial::Prefix(_) | Partial::Batches(_) => {
+                error
+            }
             Partial::Kv(query) => explain(query.applied_revision(), error),
         }
     }
@@ -139,6 +145,7 @@ impl Partial {
             Partial::Kv(query) => query.for_each_new_value(visit),
             Partial::Transaction(record) => record.for_each_value(visit),
             Partial::Batches(it) => it.values.iter_mut().for_each(|value| visit(&mut value.bytes)),
+            Partial::Prefix(it) => it.values.iter_mut().for_each(|value| visit(&mut value.bytes)),
             Partial::Log(it) => {
                 it.values.iter_mut().for_each(|(_, value)| visit(value));
             }

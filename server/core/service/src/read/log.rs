@@ -6,13 +6,13 @@ use protocol::{
     StoredBatch,
 };
 use state::mutant::{self, Mutant};
-use state::{AbortReason, ApplyBudget, LogView, RELEASE_0_2_LEVEL, log_tail_keys};
+use state::{AbortReason, ApplyBudget, LogView, RELEASE_0_2_LEVEL, State, log_tail_keys};
 
 use super::errors::{abort_error, restoring_error};
 use super::fetch::{Fetch, Partial};
 use super::log_page::{UnfinishedPage, missed, missed_forgotten, missed_since};
 use super::page::Page;
-use super::{Reply, STEP_COST_MAX, Step, View};
+use super::{Query, Reply, STEP_COST_MAX, Step, View};
 use crate::api::op_result::OpResult;
 
 /// A page of a list takes no further log once it has this size. One log takes less than 300 KiB.
@@ -26,7 +26,7 @@ pub(crate) struct LogWait {
     pub(crate) keys: KeyRange,
     pub(crate) revision: u64,
     /// The read that follows the wait.
-    pub(crate) read: LogRead,
+    pub(crate) read: Query,
 }
 
 /// A query that describes logs without reading their messages.
@@ -78,6 +78,7 @@ impl View<'_> {
                 log.map_or_else(|| log_tail_keys(&read.log, start), |it| it.tail_keys(start));
             let revision = self.state.revision();
             let read = LogRead { id, start: LogStart::Position(start), wait: false, ..read };
+            let read = Query::Log(Box::new(read));
             return Ok(Step::Done(Reply::Waits(Box::new(LogWait { keys, revision, read }))));
         }
         let time_ms_min = if let LogStart::Time(time_ms) = read.start { time_ms } else { 0 };
@@ -109,9 +110,9 @@ impl View<'_> {
         let (mut logs, mut bytes, mut cost) = (Vec::new(), 0, 0);
         let mut views = self.state.logs(&names.start, names.end.as_deref()).peekable();
         while let Some(view) = views.next_if(|_| bytes < LIST_BYTES_MAX && cost < STEP_COST_MAX) {
-            let status = view.status();
+            let (status, other_logs) = self.state.log_status(&view, self.now_ms);
             bytes += status.encoded_bytes();
-            cost += STATUS_COST * (1 + status.consumers.len());
+            cost += STATUS_COST * (1 + status.consumers.len()) + other_logs;
             logs.push(status);
         }
         budget.spend(cost as u64);
@@ -140,6 +141,7 @@ impl View<'_> {
         let position = match read.start {
             LogStart::Beginning | LogStart::Position(0) => return Ok(beginning),
             LogStart::End => return Ok(end()),
+            LogStart::Last(count) => return Ok(log.map_or(1, |log| log.start_of_last(count))),
             LogStart::Time(time_ms) => {
                 // The head has the time of a deleted batch only from this feature level on.
                 if self.state.level() >= RELEASE_0_2_LEVEL
@@ -152,14 +154,8 @@ impl View<'_> {
             }
             LogStart::Position(position) => position,
         };
-        // Later messages could get lower positions than this one, and the reader would drop them.
-        let counter = self.state.grants().max(self.state.revision());
-        if position > counter + 1 && position > end() {
-            let message = format!(
-                "position {position} is in the future; the cluster has assigned positions up to \
-                 {counter}"
-            );
-            return Err(Error::not_done(ErrorCode::FutureRevision, message));
+        if let Some(error) = future_position(self.state, position).filter(|_| position > end()) {
+            return Err(error);
         }
         if log.is_some_and(|log| position <= log.deleted())
             && !mutant::is(Mutant::LogTrimUnreported)
@@ -181,4 +177,16 @@ impl View<'_> {
         };
         position > 1 && position <= self.state.log_horizon() && log.is_none_or(precedes)
     }
+}
+
+/// Returns the error for a position that the cluster has not reached. Later messages could get lower
+/// positions, and the reader would drop them.
+pub(super) fn future_position(state: &State, position: u64) -> Option<Error> {
+    let counter = state.grants().max(state.revision());
+    (position > counter + 1).then(|| {
+        let message = format!(
+            "position {position} is in the future; the cluster has assigned positions up to {counter}"
+        );
+        Error::not_done(ErrorCode::FutureRevision, message)
+    })
 }

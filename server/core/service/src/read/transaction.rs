@@ -17,9 +17,10 @@ use protocol::{
     ChangePosition, Error, IfNotLeader, Item, Operation, OperationResult, RangeItem, Response,
     Scan, numbered_key,
 };
-use state::{ChangeRef, CommandRef, Outcome};
+use state::{ChangeRef, CommandRef, LOG_KEYS, Outcome};
 
 use super::errors::{abort_error, revision_error};
+use super::log_appends::append_results;
 use super::page::{Page, PageSize};
 use super::range::RangeEnd;
 use super::walker::{Evaluation, ResultBuilder, Walker};
@@ -37,7 +38,7 @@ pub(crate) struct TxnRecord {
     pub changed: bool,
     /// One bit per `if`, in request order, set if its conditions held.
     pub branches: u64,
-    /// The number of the first numbered key, if the transaction has put any.
+    /// The number of the first numbered key, or the position of the first appended message.
     pub first_position: Option<u64>,
     /// The part of the reply that earlier steps have built.
     pub(crate) paused: Option<Box<Paused>>,
@@ -58,7 +59,7 @@ pub(crate) struct Paused {
 struct Progress {
     /// Number of the transaction's changes that have been matched to operations so far.
     consumed: u64,
-    /// Number of sequential or numbered keys so far.
+    /// Number of sequential or numbered keys, or of appends to logs, so far.
     created: u64,
     /// The items so far of the current read.
     items: Vec<RangeItem>,
@@ -94,6 +95,7 @@ impl ReadOnlyTxn {
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
             | Operation::PutNumbered { .. }
+            | Operation::LogAppend { .. }
             | Operation::Advance { .. } => false,
             _ => unreachable!("the server handles every operation of the protocol"),
         })
@@ -108,13 +110,13 @@ impl ReadOnlyTxn {
 impl TxnRecord {
     /// Returns the record of a transaction, if `outcome` says that it committed.
     pub(crate) fn of(operations: Arc<[Operation]>, outcome: Outcome) -> Option<TxnRecord> {
-        if let Outcome::Appended { revision, position } = outcome {
+        if let Outcome::Appended { revision, position, branches } = outcome {
             let first_position = Some(position);
             return Some(TxnRecord {
                 operations,
                 revision,
                 changed: true,
-                branches: 0,
+                branches: branches.into(),
                 first_position,
                 paused: None,
             });
@@ -147,8 +149,20 @@ impl TxnRecord {
     }
 
     /// Returns an operation's result without looking at the transaction's changes. For a sequential
-    /// or numbered put, the result is the created key. `created` counts those keys.
-    fn static_result(&self, operation: &Operation, created: &mut u64) -> OperationResult {
+    /// or numbered put, the result is the created key. `created` counts those keys, or the
+    /// [`appends`](append_results) that have been used.
+    fn static_result(
+        &self,
+        operation: &Operation,
+        appends: &[OperationResult],
+        created: &mut u64,
+    ) -> OperationResult {
+        if let Operation::LogAppend { .. } = operation {
+            *created += 1;
+            let appended = usize::try_from(*created - 1).ok().and_then(|it| appends.get(it));
+            // An append has no positions only if the client reused a session sequence number.
+            return appended.cloned().unwrap_or(OperationResult::Done);
+        }
         let (Operation::PutSequential { prefix, .. } | Operation::PutNumbered { prefix, .. }) =
             operation
         else {
@@ -175,6 +189,7 @@ impl Paused {
 struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     view: &'v View<'v>,
     record: &'v TxnRecord,
+    appends: Vec<OperationResult>,
     changes: Peekable<I>,
     progress: Progress,
     /// Whether a read that reaches a limit of this step continues in the next one.
@@ -221,12 +236,17 @@ impl View<'_> {
                     | Operation::PutSequential { .. }
                     | Operation::PutNumbered { .. }
                     | Operation::Advance { .. }
+                    | Operation::LogAppend { .. }
                     | Operation::Require(_)
             )
         };
+        let appends = record.first_position.map_or_else(Vec::new, |first| {
+            append_results(&record.operations, record.branches, first)
+        });
         if record.operations.iter().all(is_static) {
             let mut created = 0;
-            let results = record.operations.iter().map(|it| record.static_result(it, &mut created));
+            let results =
+                record.operations.iter().map(|it| record.static_result(it, &appends, &mut created));
             return Ok(Step::Done(Response::Transaction { revision, results: results.collect() }));
         }
         let is_first_step = record.paused.is_none();
@@ -244,6 +264,7 @@ impl View<'_> {
         let mut builder = TxnReplyBuilder {
             view: self,
             record: &record,
+            appends,
             changes: changes.peekable(),
             progress,
             may_pause: record.changed && needs_whole_reads(&record.operations),
@@ -296,7 +317,11 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> ResultBuilder for TxnReplyBuilder<'v
             }
             Operation::PutSequential { .. } | Operation::PutNumbered { .. } => {
                 self.next_change_if(|_| true);
-                self.record.static_result(operation, &mut self.progress.created)
+                self.record.static_result(operation, &[], &mut self.progress.created)
+            }
+            Operation::LogAppend { .. } => {
+                while self.next_change_if(|it| it.key.bytes().starts_with(LOG_KEYS)).is_some() {}
+                self.record.static_result(operation, &self.appends, &mut self.progress.created)
             }
             // Attribute all consecutive deletions in this range to this operation. A later delete
             // operation can remove a key in the range only after a put has recreated it.
@@ -384,6 +409,7 @@ pub(super) fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnM
             OperationResult::Done
             | OperationResult::Deleted(_)
             | OperationResult::Added(_)
+            | OperationResult::Appended { .. }
             | OperationResult::Created(_) => {}
             _ => unreachable!("the server handles every result of the protocol"),
         }

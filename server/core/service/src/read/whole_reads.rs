@@ -36,6 +36,7 @@ pub(crate) fn results_bytes(operations: &[Operation]) -> usize {
         Operation::PutSequential { prefix, .. } | Operation::PutNumbered { prefix, .. } => {
             RESULT_BYTES + prefix.len() + SEQUENTIAL_DIGITS
         }
+        Operation::LogAppend { .. } => RESULT_BYTES + 2 * size_of::<u64>(),
         Operation::Require(_)
         | Operation::Put { .. }
         | Operation::Delete(_)

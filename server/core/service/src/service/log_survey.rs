@@ -1,7 +1,7 @@
 //! Surveys one node's logs for the metrics, which have room for a limited number of them.
 
 use protocol::{CursorKind, LogStatus};
-use state::LogView;
+use state::{LogView, State};
 use tokio::task::yield_now;
 
 use super::Service;
@@ -54,11 +54,12 @@ impl Service {
         survey: &mut LogSurvey,
     ) -> Option<Vec<u8>> {
         let (state, mut count) = (self.replica.read_state(), 0);
+        let now_ms = self.cluster_time_ms();
         for view in state.logs(start, None) {
             if count >= STEP_COUNT {
                 return Some(view.name().to_vec());
             }
-            count += survey.add(&view, count_max);
+            count += survey.add(&state, &view, now_ms, count_max);
         }
         None
     }
@@ -66,14 +67,15 @@ impl Service {
 
 impl LogSurvey {
     /// Selects or omits a log. Returns the number of logs and consumers that it has read.
-    fn add(&mut self, view: &LogView<'_>, count_max: usize) -> usize {
+    fn add(&mut self, state: &State, view: &LogView<'_>, now_ms: u64, count_max: usize) -> usize {
         let is_full = self.consumed_count + self.unconsumed.len() >= count_max;
         if is_full && view.count_cursors(CursorKind::Consumer) == 0 {
             // A cluster can have millions of such logs, so their status is not computed.
             self.omitted_unconsumed += 1;
             return 1;
         }
-        let log = LogSummary::of(view);
+        let (status, other_logs) = state.log_status(view, now_ms);
+        let log = LogSummary::of(status);
         let count = log.count();
         self.overtaken_consumers += log.overtaken_consumers;
         if log.status.consumers.is_empty() {
@@ -87,13 +89,12 @@ impl LogSurvey {
         let room = count_max.saturating_sub(self.consumed_count);
         self.omitted_unconsumed += self.unconsumed.len().saturating_sub(room) as u64;
         self.unconsumed.truncate(room);
-        count
+        count + other_logs
     }
 }
 
 impl LogSummary {
-    fn of(view: &LogView<'_>) -> LogSummary {
-        let status = view.status();
+    fn of(status: LogStatus) -> LogSummary {
         let overtaken = status.consumers.iter().filter(|it| it.has_missed);
         LogSummary { overtaken_consumers: overtaken.count() as u64, status }
     }

@@ -5,18 +5,19 @@ use protocol::{
     Batch, Consistency, Error, ErrorCode, LogAction, LogOperation, LogRequest, LogWrite, Operation,
 };
 use replica::SpaceNeed;
-use state::{CommandRef, RELEASE_0_2_LEVEL, encode_log_write};
+use state::{CommandRef, LOG_KEYS, RELEASE_0_2_LEVEL, encode_log_write};
 
 use super::reserved_keys::hide_in_operations;
 use super::{CommandWriter, Plan, plan_write};
 use crate::access::authorizer::Authorizer;
-use crate::read::{BatchQuery, LogQuery, Query};
+use crate::read::{BatchQuery, LogQuery, MergeCache, PrefixQuery, Query};
 
 /// Decides how to execute a valid request. For a write, checks its batches and the permissions, and
 /// encodes its command into `bytes`.
 pub(crate) fn plan_log(
     request: LogRequest,
     authorizer: &Authorizer,
+    merges: &MergeCache,
     bytes: &mut BytesMut,
 ) -> Result<Plan, Error> {
     let query = match request {
@@ -33,13 +34,17 @@ pub(crate) fn plan_log(
         }
         LogRequest::Scan(scan) => Query::Batches(Box::new(BatchQuery::Scan(scan))),
         LogRequest::Changes(changes) => Query::Batches(Box::new(BatchQuery::Changes(changes))),
+        LogRequest::ReadPrefix(read) => Query::Prefix(Box::new(PrefixQuery::new(read, merges)?)),
         _ => unreachable!("the protocol crate of this release has no other request for logs"),
     };
     Ok(Plan::Read(query, Consistency::Linearizable))
 }
 
 fn plan_log_write(mut write: LogWrite, out: &mut CommandWriter<'_>) -> Result<Plan, Error> {
-    write.log_operations.iter().try_for_each(check_batch)?;
+    for LogOperation { log, action } in &write.log_operations {
+        let is_append = matches!(action, LogAction::Append { .. });
+        action.batch().map_or(Ok(()), |batch| check_batch(log, batch, is_append))?;
+    }
     hide_in_operations(&mut write.operations, out.authorizer.range_boundaries());
     let frees = |it: &LogOperation| {
         matches!(it.action, LogAction::Trim { .. } | LogAction::Delete | LogAction::Forget { .. })
@@ -59,20 +64,36 @@ fn plan_log_write(mut write: LogWrite, out: &mut CommandWriter<'_>) -> Result<Pl
     Ok(plan)
 }
 
-fn check_batch(operation: &LogOperation) -> Result<(), Error> {
-    let Some(bytes) = operation.action.batch() else { return Ok(()) };
+/// Checks the batches of a transaction's appends. If it has any, also hides the keys of logs from its
+/// ranges, because it may create the first log.
+pub(super) fn prepare_appends(operations: &mut [Operation]) -> Result<(), Error> {
+    fn check(operations: &[Operation]) -> Result<(), Error> {
+        for operation in operations {
+            if let Operation::If { then, otherwise, .. } = operation {
+                check(then).and_then(|()| check(otherwise))?;
+            } else if let Operation::LogAppend { log, batch, .. } = operation {
+                check_batch(log, batch, true)?;
+            }
+        }
+        Ok(())
+    }
+    if operations.iter().any(Operation::appends_to_log) {
+        check(operations)?;
+        hide_in_operations(operations, &[LOG_KEYS]);
+    }
+    Ok(())
+}
+
+fn check_batch(log: &[u8], bytes: &[u8], is_append: bool) -> Result<(), Error> {
     let problem = match Batch::open(bytes).and_then(|batch| batch.check().map(|()| batch.summary()))
     {
         Err(error) => error.to_string(),
-        Ok(summary)
-            if summary.spans > 1 && matches!(operation.action, LogAction::Append { .. }) =>
-        {
+        Ok(summary) if summary.spans > 1 && is_append => {
             "an appended batch must have one span".to_owned()
         }
         Ok(_) => return Ok(()),
     };
-    let message =
-        format!("malformed batch for log `{}`: {problem}", String::from_utf8_lossy(&operation.log));
+    let message = format!("malformed batch for log `{}`: {problem}", String::from_utf8_lossy(log));
     Err(Error::not_done(ErrorCode::BadRequest, message))
 }
 

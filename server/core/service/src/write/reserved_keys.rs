@@ -66,6 +66,7 @@ pub(super) fn hide_in_operations(operations: &mut [Operation], boundaries: Bound
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
             | Operation::PutNumbered { .. }
+            | Operation::LogAppend { .. }
             | Operation::Advance { .. } => {}
             _ => unreachable!("the server handles every operation of the protocol"),
         }

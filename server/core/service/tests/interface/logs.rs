@@ -15,6 +15,8 @@ use state::{Grant, LEVEL_MIN, LOG_KEYS, RESERVED_KEYS, Record, ResourceKind, Ver
 use crate::client::{Client, catch_up, execute, put};
 
 mod busy;
+mod prefixes;
+mod transactions;
 
 fn result_of(output: Output) -> Result<OpResult, Error> {
     if let Output::Value { value, .. } = output {
@@ -156,6 +158,18 @@ fn reader_starts_at_a_time_within_an_extent() {
         for start in [LogStart::Time(stored[stored.len() - 1].1 + 1), LogStart::End] {
             assert_eq!(first(cluster, start), Ok(None));
         }
+    }
+}
+
+#[test]
+fn reader_starts_before_the_last_retained_messages() {
+    for (cluster, stored) in &mut stored_forms()[..2] {
+        call(cluster, write("log", LogAction::Trim { before: stored[1].0 })).unwrap();
+        for (count, (position, _)) in (1..).zip(stored[1..].iter().rev()) {
+            assert_eq!(first(cluster, LogStart::Last(count)), Ok(Some(*position)));
+        }
+        assert_eq!(first(cluster, LogStart::Last(u64::MAX)), Ok(Some(stored[1].0)));
+        assert_eq!(first(cluster, LogStart::Last(0)), Ok(None));
     }
 }
 

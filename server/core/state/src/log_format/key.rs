@@ -14,6 +14,7 @@
 //! LOG_KEYS name 0 4 name            a named producer
 //! LOG_KEYS name 0 5 epoch           a producer without a name
 //! LOG_KEYS name 0 6 name            the fingerprint of a named producer
+//! LOG_KEYS name 0 7                 the end of all logs when this one was restored
 //! ```
 //!
 //! Numbers have 20 decimal digits. A name has no control character, so the key ranges of two logs
@@ -45,6 +46,7 @@ const CONSUMERS: u8 = 3;
 const PRODUCERS: u8 = 4;
 const UNNAMED_PRODUCERS: u8 = 5;
 const FINGERPRINTS: u8 = 6;
+const RESTORE_END: u8 = 7;
 /// The byte that follows the position in the key of a packed extent.
 const PACKED: u8 = 1;
 
@@ -159,6 +161,11 @@ impl<'a> LogKeys<'a> {
 
     pub(crate) fn fingerprint(self, producer: &[u8]) -> LogKey {
         joined(&[self.0, &[0, FINGERPRINTS], producer])
+    }
+
+    /// Returns the key of the highest position that a reader could have when the log's restore ended.
+    pub(crate) fn restore_end(self) -> LogKey {
+        joined(&[self.0, &[0, RESTORE_END]])
     }
 
     /// Returns the key of the log's place in a queue of markers.

@@ -31,9 +31,14 @@ impl<'a> StoredLog<'a> {
         (self.0.identity.released, self.0.identity.released_revision)
     }
 
+    /// Returns the position of the newest message, even if it is no longer stored.
+    pub fn last_position(self) -> u64 {
+        self.0.extents.last().map_or(self.released().0, Extent::last)
+    }
+
     /// Returns the key that would store the newest batch. A read that waits for messages watches it.
     pub fn last_key(self) -> impl AsRef<[u8]> + use<> {
-        self.0.keys().batch(self.0.extents.last().map_or(self.released().0, Extent::last))
+        self.0.keys().batch(self.last_position())
     }
 
     /// Iterates over the stored values, from the one that holds or follows `position`.
@@ -62,6 +67,19 @@ impl Logs {
         first: &[u8],
     ) -> impl Iterator<Item = StoredLog<'a>> + use<'a> {
         self.table.range(first, None).map(|(_, log)| StoredLog(log))
+    }
+
+    /// Iterates over the logs under `prefix` among the `count` most recently appended ones, newest
+    /// first.
+    pub(crate) fn newest_under<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        count: usize,
+    ) -> impl Iterator<Item = StoredLog<'a>> {
+        self.recent.iter().rev().take(count).filter_map(move |(key, ())| {
+            let key = &key[size_of::<u64>()..];
+            self.table.get(key.starts_with(prefix).then_some(key)?).map(|it| StoredLog(it))
+        })
     }
 
     /// Iterates over the logs with a batch after `revision`, in the order of their newest batches.

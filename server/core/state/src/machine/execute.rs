@@ -385,7 +385,11 @@ impl State {
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         if let Some(position) = transaction::repeated_advance(&self.store, operations) {
-            return Some(Outcome::Appended { revision: self.store.revision, position });
+            return Some(Outcome::Appended {
+                revision: self.store.revision,
+                position,
+                branches: 0,
+            });
         }
         let outcome = self.transact(operations, Hint::NONE, meta, source, budget)?;
         if !matches!(outcome, Outcome::TransactionUndone { .. }) {

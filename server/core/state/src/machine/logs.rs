@@ -14,8 +14,10 @@ use crate::transaction::{CONVERTED_BATCHES_MAX, advanced_cursor};
 
 mod extents;
 mod merges;
+mod prefixes;
 
 pub use merges::MergeTask;
+pub use prefixes::DeletedLog;
 
 /// An advance of a producer's or a consumer's cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

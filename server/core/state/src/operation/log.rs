@@ -1,8 +1,11 @@
-//! The operations on logs. A transaction that has any starts with them, and has no `if`.
+//! The operations on logs. A transaction starts with them, and has no `if`. From feature level 13
+//! on, that rule does not apply to appends.
 
-use protocol::{Batch, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX};
+use protocol::{
+    Batch, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX, TRANSACTION_BRANCHES_WITH_APPENDS_MAX,
+};
 
-use super::{LOG, Operation, Operations};
+use super::{APPEND, Header, IF, LOG, Operation, Operations};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::log_format::{LOG_KEYS, LogKeys, Part};
 
@@ -23,7 +26,7 @@ pub struct LogOperation<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogOpcode {
     /// Adds a batch, whose position the leader assigns. Arguments: 1 and the required last
-    /// position, or none.
+    /// position, or zeros; then the operation's number in a native transaction.
     Append = 0,
     /// Starts a new epoch of a cursor.
     Open = 1,
@@ -70,7 +73,7 @@ pub enum LogOpcode {
 impl LogOpcode {
     /// All opcodes, indexed by discriminant, each with its name and its number of arguments.
     const ALL: [(LogOpcode, &'static str, usize); 19] = [
-        (LogOpcode::Append, "log append", 2),
+        (LogOpcode::Append, "log append", 3),
         (LogOpcode::Open, "log open", 0),
         (LogOpcode::Advance, "log advance", 3),
         (LogOpcode::Move, "log move", 1),
@@ -133,6 +136,12 @@ impl<'a> LogOperation<'a> {
         LogKeys::parse(self.key).expect("the operation is valid")
     }
 
+    /// Returns the number by which an error names the operation, or 0.
+    pub(crate) fn number(&self) -> u32 {
+        let is_append = self.opcode == LogOpcode::Append;
+        u32::try_from(self.arguments[2]).ok().filter(|_| is_append).unwrap_or(0)
+    }
+
     /// Returns the number of messages in the batch.
     pub(crate) fn messages(&self) -> u64 {
         Batch::open(self.value).map_or(0, |batch| batch.summary().count)
@@ -152,7 +161,9 @@ impl<'a> LogOperation<'a> {
         let spans = || Batch::open(self.value).ok().map(|batch| batch.summary().spans);
         let (is_batch, is_empty) = (matches!(part, Part::Batch(_)), self.value.is_empty());
         let is_complete = match self.opcode {
-            LogOpcode::Append => is_batch && spans() == Some(1),
+            LogOpcode::Append => {
+                is_batch && spans() == Some(1) && u32::try_from(self.arguments[2]).is_ok()
+            }
             LogOpcode::RestoreBatch => is_batch && spans().is_some(),
             LogOpcode::Merge => is_batch && (is_empty || spans().is_some()),
             LogOpcode::Open | LogOpcode::Advance | LogOpcode::Forget => {
@@ -186,21 +197,41 @@ impl<'a> Operations<'a> {
     /// Returns whether the transaction has operations on logs.
     #[inline]
     pub(crate) fn is_log_write(self) -> bool {
-        self.headers().next().is_some_and(|(header, _)| header.kind == LOG)
+        self.headers().any(|(header, _)| header.kind == LOG)
     }
 
-    /// Iterates over the operations on logs.
+    /// Iterates over the operations on logs, in all branches.
     pub(crate) fn log_operations(self) -> impl Iterator<Item = LogOperation<'a>> + use<'a> {
-        self.headers().take_while(|(header, _)| header.kind == LOG).map_while(|(_, rest)| {
-            let Operation::Log(operation) = rest.split_first()?.0.operation else { return None };
+        self.select(|header| header.kind == LOG).map_while(|placed| {
+            let Operation::Log(operation) = placed.operation else { return None };
             Some(operation)
         })
     }
 
-    /// Returns whether the operations on logs precede all others, and there is no `if` beside them.
+    /// Returns whether the operations on logs may stand where they do.
     pub(super) fn has_logs_in_place(self) -> bool {
+        let headers = || self.headers().map(|(header, _)| header);
+        let is_other = |it: Header| it.kind == LOG && it.variant != LogOpcode::Append as u8;
+        !self.is_log_write()
+            || !headers().any(|it| it.kind == APPEND)
+                && (self.has_leading_logs()
+                    || !headers().any(is_other)
+                        && self.count_branches() <= TRANSACTION_BRANCHES_WITH_APPENDS_MAX)
+    }
+
+    /// Returns whether the operations on logs need feature level 13 for their place, their batches
+    /// or their numbers.
+    pub(super) fn has_logs_of_release_0_2(self) -> bool {
+        let is_new = |it: LogOperation<'_>| {
+            it.number() > 0
+                || it.opcode != LogOpcode::SaveFingerprint && Batch::has_metadata(it.value)
+        };
+        !self.has_leading_logs() || self.log_operations().any(is_new)
+    }
+
+    /// Returns whether the operations on logs precede all others, and there is no `if` beside them.
+    fn has_leading_logs(self) -> bool {
         let mut kinds = self.headers().map(|(header, _)| header.kind).skip_while(|it| *it == LOG);
-        let is_log_write = self.is_log_write();
-        !kinds.any(|kind| kind == LOG || is_log_write && matches!(kind, super::IF | super::APPEND))
+        !kinds.any(|kind| matches!(kind, LOG | IF))
     }
 }

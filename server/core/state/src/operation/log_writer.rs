@@ -17,18 +17,23 @@ impl OperationWriter {
         self.write(&Operation::Log(LogOperation { opcode, key, value, arguments }));
     }
 
+    pub(super) fn write_log_append(
+        &mut self,
+        log: LogKeys<'_>,
+        batch: &[u8],
+        last: Option<u64>,
+        number: u32,
+    ) {
+        let arguments = [last.is_some().into(), last.unwrap_or(0), number.into()];
+        self.write_log(LogOpcode::Append, &log.batch(0), batch, arguments);
+    }
+
     fn write_log_action(&mut self, log: LogKeys<'_>, action: &LogAction) {
         let mut write = |opcode, key: &[u8], arguments| {
             self.write_log(opcode, key, action.batch().map_or(&[], |batch| batch), arguments);
         };
         match *action {
-            LogAction::Append { last, .. } => {
-                write(
-                    LogOpcode::Append,
-                    &log.batch(0),
-                    [last.is_some().into(), last.unwrap_or(0), 0],
-                );
-            }
+            LogAction::Append { ref batch, last } => self.write_log_append(log, batch, last, 0),
             LogAction::Open { kind, ref name } => {
                 write(LogOpcode::Open, &log.cursor(kind, name), [0; 3]);
             }

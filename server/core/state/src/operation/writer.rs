@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use protocol::{KeyRange, SEQUENTIAL_DIGITS};
 
 use super::{Header, IF, OPERATION_HEADER_BYTES, Operation, Parts, joined};
+use crate::log_format::LogKeys;
 use engine::bytes_reader::length_u32;
 
 /// Encodes the operations of a native request for a transaction command. Every numbered key ends in
@@ -135,6 +136,9 @@ impl OperationWriter {
                 }
                 protocol::Operation::Advance { key, token } => {
                     self.write(&Operation::Advance { key, token: *token, number });
+                }
+                protocol::Operation::LogAppend { log, batch, last } => {
+                    self.write_log_append(LogKeys(log), batch, *last, number);
                 }
                 protocol::Operation::Read(scan) => {
                     if let Some(reserved_bytes) = self.reserved_bytes {

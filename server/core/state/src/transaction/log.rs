@@ -335,6 +335,10 @@ impl Execution<'_, '_> {
         if !is_in_order {
             return Err(AbortReason::BadPosition);
         }
+        let end = self.transaction.locks.grants.max(view.last()).max(deleted) + 1;
+        if self.has_level_13() {
+            self.put_inline(&log.restore_end(), &end.to_le_bytes());
+        }
         let restored_ms = self.edit.ms();
         self.put_head(log, Head { deleted, floor, is_restoring: false, restored_ms, ..head });
         Ok(())

@@ -48,7 +48,7 @@ fn records_are_keys_at_consecutive_positions_and_survive_a_snapshot() {
     let (mut node, large) = (node_at(APPEND_LEVEL), "large".repeat(1_000));
     let operations = [record("a"), Operation::put("k", "v"), record(large.clone())];
     let outcome = append(&mut node, 6, Origin::NONE, &operations);
-    assert_eq!(outcome, Outcome::Appended { revision: 2, position: 7 });
+    assert_eq!(outcome, Outcome::Appended { revision: 2, position: 7, branches: 0 });
     for node in [&node, &restore(&snapshot(&node))] {
         assert_eq!(node.value_of(&numbered_key(b"log/", 7)).unwrap(), "a");
         assert_eq!(node.value_of(&numbered_key(b"log/", 8)).unwrap(), large);
@@ -95,7 +95,7 @@ fn record_is_never_appended_at_or_before_a_stored_one() {
         assert_eq!(outcome, Outcome::TransactionUndone { revision: 3, operation: 0, why });
     }
     let outcome = append(&mut node, 5, Origin::NONE, &[record("a")]);
-    assert_eq!(outcome, Outcome::Appended { revision: 4, position: 6 });
+    assert_eq!(outcome, Outcome::Appended { revision: 4, position: 6, branches: 0 });
 }
 
 /// Compares each append with a separate search for the first visible key from the record's key on.

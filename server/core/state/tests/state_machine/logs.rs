@@ -251,9 +251,9 @@ fn small_batches_are_merged_and_keep_their_positions_and_times() {
         (pair.now_ms, pair.last) = (pair.now_ms + number % 3, pair.last + number % 2);
         pair.append("log", &[&"x".repeat(usize::try_from(number % 100).unwrap())]);
     }
-    let before = (pair.messages("log"), pair.node.state.log(b"log").unwrap().status());
+    let before = (pair.messages("log"), pair.node.state.log(b"log").unwrap().status(0));
     pair.maintain();
-    assert_eq!((pair.messages("log"), pair.node.state.log(b"log").unwrap().status()), before);
+    assert_eq!((pair.messages("log"), pair.node.state.log(b"log").unwrap().status(0)), before);
     assert_eq!((pair.batches(), pair.node.state.keys()), (3, 8));
 }
 

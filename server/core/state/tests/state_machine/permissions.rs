@@ -197,6 +197,7 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         let needs = [needs, vec![(READ, KEYS, "z")]].concat();
         operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, needs));
     }
+    operations.push((Operation::log_append("log", ["message"]), vec![(WRITE, KEYS, "log")]));
     // `Operation` is not exhaustive, so the lint takes the compiler's place for a new variant.
     #[deny(clippy::wildcard_enum_match_arm)]
     let kind = |(operation, _): &(Operation, _)| match operation {
@@ -207,12 +208,13 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         Operation::Add { .. } => 4,
         Operation::PutSequential { .. } => 5,
         Operation::Advance { .. } => 6,
+        Operation::LogAppend { .. } => 7,
         // Reads are not part of the command, and a numbered put cannot be in an `if`. The tests of
         // the service and of the APIs cover their permissions.
         Operation::Read(_) | Operation::PutNumbered { .. } => panic!("{operation:?} has no row"),
         _ => unreachable!(),
     };
-    for wanted in 0..=6 {
+    for wanted in 0..=7 {
         assert!(operations.iter().any(|row| kind(row) == wanted), "no row of kind {wanted}");
     }
     operations

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    Batch, BatchError, ConsumerStatus, Error, ErrorCode, KeyRange, LogPage, LogRead, LogRequest,
-    LogResponse, LogStart, LogStatus, StoredBatch,
+    Batch, BatchError, Error, ErrorCode, KeyRange, LogPage, LogRead, LogRequest, LogResponse,
+    LogStart, LogStatus, StoredBatch,
 };
 use serde_json::{Map, Value, json};
 use service::{Handle, Op, OpResult, Output};
-use support::json::insert_bytes;
+use support::json::{insert_bytes, log_json};
 use tokio::time::timeout;
 
 use super::value::{insert_part, part_of};
@@ -57,7 +57,7 @@ struct Search {
 /// Lists the first logs whose names are in `names`.
 pub(super) async fn list(handle: &mut Handle, names: KeyRange) -> Result<Value, Error> {
     let (logs, more) = statuses(handle, names).await?;
-    let rows: Value = logs.iter().take(ROWS_MAX).map(status_json).collect();
+    let rows: Value = logs.iter().take(ROWS_MAX).map(log_json).collect();
     Ok(json!({ "logs": rows, "more": more || logs.len() > ROWS_MAX }))
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn log(handle: &mut Handle, name: Bytes, before: u64) -> Result
         }
     }
     let more = !search.found.is_empty() && search.end > search.first;
-    Ok(json!({ "log": status_json(&status), "messages": search.found, "more": more }))
+    Ok(json!({ "log": log_json(&status), "messages": search.found, "more": more }))
 }
 
 /// Returns one part of the message at `position`, or `null` if the log has no such message.
@@ -177,26 +177,6 @@ fn last_messages(page: &LogPage, end: u64) -> Result<VecDeque<Message>, Error> {
         }
     }
     Ok(last)
-}
-
-/// Describes a log with the field names of `holdfast log list -o json`.
-fn status_json(log: &LogStatus) -> Value {
-    let limit = |limit: u64| (limit > 0).then_some(limit);
-    let consumer = |it: &ConsumerStatus| {
-        let name = String::from_utf8_lossy(&it.name);
-        json!({ "name": name, "position": it.position, "lag": it.lag, "missed": it.has_missed })
-    };
-    json!({
-        "name": String::from_utf8_lossy(&log.name),
-        "first": log.first,
-        "last": log.last,
-        "messages": log.messages,
-        "bytes": log.bytes,
-        "retention": { "age_ms": limit(log.retention.age_ms), "bytes": limit(log.retention.bytes) },
-        "restoring": log.is_restoring,
-        "producers": log.producers,
-        "consumers": log.consumers.iter().map(consumer).collect::<Value>(),
-    })
 }
 
 /// Returns the first logs in a range of names, and whether more follow.

@@ -167,7 +167,7 @@ fn current(nodes: &mut Cluster, id: u64) -> Current {
 
 fn logs(nodes: &mut Cluster, id: u64) -> Vec<(LogStatus, Vec<Message>)> {
     let reads: Vec<(LogStatus, BatchRead)> = nodes.read(id, |state| {
-        state.logs(b"", None).map(|log| (log.status(), log.values_from(0).collect())).collect()
+        state.logs(b"", None).map(|log| (log.status(0), log.values_from(0).collect())).collect()
     });
     let load = |(status, read): (LogStatus, BatchRead)| {
         let (loaded, mut found) = (nodes.fetch(id, read.wanted.clone()), Vec::new());

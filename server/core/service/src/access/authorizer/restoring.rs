@@ -72,6 +72,7 @@ impl Authorizer {
             Query::KvGet { .. }
             | Query::Watch(_)
             | Query::Log(_)
+            | Query::Prefix(_)
             | Query::Logs(_)
             | Query::Batches(_)
             | Query::Readers

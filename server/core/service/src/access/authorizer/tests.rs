@@ -8,7 +8,7 @@ use state::{Grant, Record, ResourceKind, Verbs};
 use super::*;
 use crate::api::kv;
 use crate::authenticator::Proof;
-use crate::read::{Count, ReadOnlyTxn, TxnRecord};
+use crate::read::{Count, MergeCache, PrefixQuery, ReadOnlyTxn, TxnRecord};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
 /// names in `b..d`.
@@ -140,6 +140,13 @@ fn queries() -> Vec<(Query, Scope, bool)> {
             (Query::Lock { name }, READ_LOCKS, is_within),
         ]);
     }
+    for (prefix, is_within) in NAMES.into_iter().chain([("", false)]) {
+        let (prefix, start, token) = (prefix.into(), LogStart::End, Bytes::new());
+        let read =
+            protocol::PrefixRead { prefix, start, wait: false, skip: false, token, consumer: None };
+        let query = PrefixQuery::new(read, &MergeCache::default()).unwrap();
+        queries.push((Query::Prefix(Box::new(query)), READ_KEYS, is_within));
+    }
     for (range, is_within) in ranges() {
         let scan = Scan::new(range.clone());
         let count = Count::new(range.clone(), 0.into());
@@ -169,7 +176,8 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     assert_rows!(queries: [
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
         Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::KvGet { .. },
-        Query::Readers, Query::Locks { .. }, Query::Lock { .. }, Query::Log(_), Query::Logs(_)
+        Query::Readers, Query::Locks { .. }, Query::Lock { .. }, Query::Log(_), Query::Logs(_),
+        Query::Prefix(_)
     ] but not [
         // Omitted, because the permissions for a lease depend on the keys that are attached to the
         // lease.

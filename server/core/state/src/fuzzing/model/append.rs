@@ -38,7 +38,7 @@ impl Model {
         });
         let positions: Vec<u64> = positions.collect();
         self.locks.grants = self.locks.grants.max(*positions.last()?);
-        Some(Outcome::Appended { revision: self.revision, position: positions[0] })
+        Some(Outcome::Appended { revision: self.revision, position: positions[0], branches: 0 })
     }
 }
 

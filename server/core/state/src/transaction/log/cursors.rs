@@ -1,7 +1,9 @@
 //! Executes the operations on the cursors of producers and consumers.
 
 use mutant::Mutant;
-use protocol::{CURSOR_WINDOW, CursorKind, Expiry, LOG_CONSUMERS_MAX, position_digits};
+use protocol::{
+    CURSOR_WINDOW, CursorKind, Expiry, LOG_CONSUMERS_MAX, position_digits, prefix_of_log_name,
+};
 
 use super::{Executed, Execution};
 use crate::keys::Keys;
@@ -102,7 +104,12 @@ impl Execution<'_, '_> {
         stored: Option<Head>,
     ) -> Executed {
         let head = self.head_for_cursor(operation, stored)?;
-        let progress = self.resolve_position(operation.log(), head, operation.arguments[0])?;
+        let (log, position) = (operation.log(), operation.arguments[0]);
+        let progress = self.resolve_position(log, head, position)?;
+        // A new key makes the consumer accept the losses so far.
+        if matches!(position, 0 | u64::MAX) && self.stores_prefix_consumers(log, head) {
+            self.edit.delete(operation.key);
+        }
         self.put_cursor(operation, Cursor { progress, ..Cursor::default() })?;
         self.announce_consumer(operation, head);
         Ok(())
@@ -183,15 +190,17 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Returns the head under which a cursor is stored. A producer creates its log, whereas a consumer
-    /// of a log that does not exist gets only a marker.
+    /// Returns the head under which a cursor is stored. A producer or a consumer of a prefix creates
+    /// its log, whereas any other consumer of a log that does not exist gets only a marker.
     fn head_for_cursor(
         &mut self,
         operation: &LogOperation<'_>,
         stored: Option<Head>,
     ) -> Executed<Head> {
         match stored {
-            _ if !self.announces(operation) => self.create_log(operation.log(), stored),
+            _ if !self.announces(operation) || prefix_of_log_name(operation.name()).is_some() => {
+                self.create_log(operation.log(), stored)
+            }
             Some(head) if head.is_restoring => Err(AbortReason::LogRestoring),
             Some(head) => Ok(head),
             None => {
@@ -219,11 +228,19 @@ impl Execution<'_, '_> {
         matches!(operation.target().1, Part::Cursor(CursorKind::Consumer, _)) && self.has_level_13()
     }
 
+    fn stores_prefix_consumers(&self, log: LogKeys<'_>, head: Head) -> bool {
+        self.has_level_13()
+            && LogView::with_head(self.edit.store(), log, head).consumed_prefix().is_some()
+    }
+
     /// Returns the position that a consumer is set to: 0 means the beginning, and `u64::MAX` the end.
     fn resolve_position(&self, log: LogKeys<'_>, head: Head, position: u64) -> Executed<u64> {
         let view = LogView::with_head(self.edit.store(), log, head);
         match position {
             0 => Ok(view.beginning()),
+            u64::MAX if self.stores_prefix_consumers(log, head) => {
+                Ok(self.transaction.locks.grants + 1)
+            }
             u64::MAX => Ok(view.end()),
             _ => self.check_reached(log, position).map(|()| position),
         }

@@ -45,7 +45,7 @@ fn stored_values(state: &State) -> usize {
 
 fn lag(pair: &mut Pair, position: u64) -> u64 {
     pair.write("log", [LogAction::Move { name: "c".into(), position }]);
-    pair.node.state.log(b"log").unwrap().status().consumers[0].lag
+    pair.node.state.log(b"log").unwrap().status(0).consumers[0].lag
 }
 
 fn is_sound(state: &mut State) -> bool {
@@ -81,7 +81,7 @@ fn counts_and_lag_are_exact_within_a_packed_extent() {
     }
     pair.write("log", [LogAction::Trim { before: positions[2] + 1 }]);
     let log = pair.node.state.log(b"log").unwrap();
-    assert_eq!((log.status().messages, log.status().first), (597, positions[3]));
+    assert_eq!((log.status(0).messages, log.status(0).first), (597, positions[3]));
     assert_eq!([positions[2], positions[2] + 1].map(|it| log.has_overtaken(it)), [true, false]);
 }
 
@@ -378,10 +378,10 @@ fn log_of_level_12_converts_with_its_positions_times_and_producers() {
     interleaved(&mut pair, 500);
     let (first, late_merge) =
         (number(pair.write("log", produce("", epoch, 0))), pair.next_merge().unwrap());
-    let before = (pair.messages("log"), pair.node.state.log(b"log").unwrap().status());
+    let before = (pair.messages("log"), pair.node.state.log(b"log").unwrap().status(0));
     pair.raise();
     pair.run(Origin::NONE, &late_merge);
-    assert_eq!((pair.messages("log"), pair.node.state.log(b"log").unwrap().status()), before);
+    assert_eq!((pair.messages("log"), pair.node.state.log(b"log").unwrap().status(0)), before);
     assert_eq!(number(pair.write("log", produce("", epoch, 0))), first);
     number(pair.write("log", produce("", epoch, 1)));
     // The log is now partly converted.

@@ -36,7 +36,7 @@ fn saving(count: u64) -> LogAction {
 
 /// Returns the name of each consumer of `log`, and whether it has missed messages.
 fn consumers(pair: &Pair) -> Vec<(Bytes, bool)> {
-    let status = pair.node.state.log_or_marker(b"log").unwrap().status();
+    let status = pair.node.state.log_or_marker(b"log").unwrap().status(0);
     status.consumers.into_iter().map(|it| (it.name, it.has_missed)).collect()
 }
 
@@ -60,8 +60,8 @@ fn new_log_keeps_only_the_evidence_of_its_deleted_predecessor() {
     let first =
         number(pair.write("log", [LogAction::Append { batch: batch(&["c"]), last: Some(0) }]));
     let log = pair.node.state.log(b"log").unwrap();
-    assert_eq!((log.deleted(), log.status().first), (last, first));
-    assert_eq!((log.status().retention, log.status().producers), (LogRetention::default(), 0));
+    assert_eq!((log.deleted(), log.status(0).first), (last, first));
+    assert_eq!((log.status(0).retention, log.status(0).producers), (LogRetention::default(), 0));
     assert_eq!(consumers(&pair), [("behind".into(), true)]);
     assert_eq!(log_keys(&pair), 3, "the root, the head and the consumer");
 }
@@ -167,7 +167,7 @@ fn omitted_limit_is_kept() {
         [(Some(5), None, (5, 0)), (None, Some(9), (5, 9)), (Some(0), None, (0, 9))]
     {
         pair.write("log", [LogAction::Limit(RetentionChange { age_ms, bytes })]);
-        let retention = pair.node.state.log(b"log").unwrap().status().retention;
+        let retention = pair.node.state.log(b"log").unwrap().status(0).retention;
         assert_eq!((retention.age_ms, retention.bytes), expected);
     }
 }
@@ -180,7 +180,7 @@ fn preview_equals_the_status_after_the_change() {
     let preview = pair.node.state.log(b"log").unwrap().preview(change, pair.now_ms);
     assert_eq!((preview.messages, pair.values("log").len()), (1, 3));
     pair.write("log", [LogAction::Limit(change)]);
-    assert_eq!(pair.node.state.log(b"log").unwrap().status(), preview);
+    assert_eq!(pair.node.state.log(b"log").unwrap().status(0), preview);
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl Model {
     /// Checks the limits, after the leader has enforced them.
     fn check_limits(&self, pair: &Pair, name: &str, is_exact: bool) {
         let Some(view) = pair.node.state.log(name.as_bytes()) else { return };
-        let (status, batches) = (view.status(), view.batches_from(0).collect::<Vec<_>>());
+        let (status, batches) = (view.status(0), view.batches_from(0).collect::<Vec<_>>());
         let LogRetention { age_ms, bytes } = self.retention;
         assert_eq!(status.retention, self.retention);
         assert!(bytes == 0 || status.bytes <= bytes || batches.len() == 1);

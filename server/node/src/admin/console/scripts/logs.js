@@ -55,6 +55,7 @@ const consumer_table = (consumers) => table(consumers, {
     ['Consumer', (it) => quoted(it.name), 'name'],
     ['Position', (it) => it.position, 'number'],
     ['Lag', (it) => counted(it.lag, 'message'), 'number'],
+    ['Oldest unread', (it) => (it.lag > 0 ? duration(it.lag_ms - (it.lag_ms % 1000)) : '–'), 'number'],
     ['Missed messages', (it) => (it.missed ? span('bad', 'yes') : 'no')],
   ],
 })

@@ -1,0 +1,100 @@
+//! Relates a reader's position to a log: its next message, its lag, and what it has lost.
+
+use protocol::{CursorKind, prefix_of_log_name};
+
+use super::{LogView, inline};
+
+/// A reader of all logs under a prefix. One position cannot say which losses in the logs ahead of
+/// it the reader knows of, so the revisions do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PrefixReader {
+    /// The position from which the reader continues.
+    pub position: u64,
+    /// The reader accepts every loss up to this revision.
+    pub accepted_revision: u64,
+    /// The reader has seen every restore and delete up to this revision.
+    pub seen_revision: u64,
+}
+
+/// Why a [`PrefixReader`] cannot get all messages of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    /// Unread messages were trimmed, or deleted with the log.
+    Discarded,
+    /// A restore has put messages behind the reader's position.
+    Restored,
+}
+
+impl LogView<'_> {
+    /// Returns the position of the first retained message from `position` on. Within a merged batch
+    /// of release 0.1.6, the result may be too low.
+    pub fn first_from(&self, position: u64) -> Option<u64> {
+        let position = position.max(self.beginning());
+        self.batch_from(position).map(|batch| batch.seek(position).0)
+    }
+
+    /// Returns the position from which a reader gets the last `count` retained messages.
+    pub fn start_of_last(&self, count: u64) -> u64 {
+        let (mut low, mut high) = (self.beginning(), self.end());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.count_from(middle) <= count {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        low
+    }
+
+    /// Returns the number of retained messages from `position` on, and the age of the first one at
+    /// the time `now_ms`. Within a packed extent, the age is interpolated.
+    pub(crate) fn lag(&self, position: u64, now_ms: u64) -> (u64, u64) {
+        let position = position.max(self.beginning());
+        let Some(batch) = self.batch_from(position) else { return (0, 0) };
+        let exact = batch.extent.and_then(|extent| extent.batches_from(position).next());
+        let time_ms = exact.map_or_else(
+            || {
+                let span_ms = u128::from(batch.time_ms().saturating_sub(batch.first_time_ms()));
+                let later = u128::from(batch.seek(position).1.saturating_sub(1));
+                let before_ms = span_ms * later / u128::from(batch.mark.messages.max(2) - 1);
+                batch.time_ms().saturating_sub(u64::try_from(before_ms).unwrap_or(u64::MAX))
+            },
+            |(info, ..)| info.time_ms,
+        );
+        (self.count_from(position), now_ms.saturating_sub(time_ms))
+    }
+
+    /// Returns the prefix whose consumers this log stores, if it stores any.
+    pub(crate) fn consumed_prefix(&self) -> Option<&[u8]> {
+        prefix_of_log_name(self.name()).filter(|_| self.last() == 0)
+    }
+
+    /// Returns the revision that created a consumer, or moved it to the beginning or the end. A
+    /// consumer of a prefix accepts every loss up to that revision.
+    pub fn consumer_revision(&self, name: &[u8]) -> u64 {
+        let item = self.keys.item(&self.log().cursor(CursorKind::Consumer, name));
+        item.map_or(0, |item| item.to_ref().create_revision)
+    }
+
+    /// Returns what a reader of a prefix has lost in this log, and not accepted yet.
+    pub fn loss(&self, reader: PrefixReader) -> Option<Loss> {
+        let PrefixReader { position, accepted_revision, seen_revision } = reader;
+        // The head's revision is an upper bound on that of the last trim.
+        if self.beginning() > position
+            && self.has_overtaken(position)
+            && self.keys.mod_revision(&self.log().head()) > accepted_revision
+        {
+            return Some(Loss::Discarded);
+        }
+        if self.head.restored_ms == 0 {
+            return None;
+        }
+        let key = self.log().restore_end();
+        let end = u64::from_le_bytes(inline(self.keys.item(&key)?).try_into().ok()?);
+        let is_behind = self.keys.mod_revision(&key) > accepted_revision.max(seen_revision)
+            && position <= end
+            && self.first_from(0).is_some_and(|first| first < position);
+        is_behind.then_some(Loss::Restored)
+    }
+}
