@@ -54,11 +54,14 @@ func goldenRequests() map[string]request {
 	}
 	messages, billing := [][]byte{[]byte("paid"), nil, []byte("sent")}, cursor{true, "billing", 9}
 	toOrders, later := WithAppend("orders", messages...), time.Now().Add(time.Second)
+	id := []Header{{"id", []byte("a")}}
+	keyed := []Message{{Value: []byte("paid"), Key: []byte("17"), Headers: id}, {Value: []byte("sent")}, {Value: []byte("done"), Headers: id}}
 	produce := with(orders(logOp{tag: logAdvance, cursor: cursor{false, "shop", 9}, sequence: 2, number: 13}), toOrders)
 	withFingerprint := orders(produce.logOps[0], produce.logOps[1], logOp{tag: logSaveFingerprint, cursor: cursor{name: "shop"}, number: 13, checksum: goldenChecksum})
 	return map[string]request{
 		"log_append":       with(orders(), toOrders),
 		"log_append_after": with(orders(), toOrders, ExpectLast(9), WithOps(Require(Holds("job", 41)))),
+		"log_append_keyed": with(orders(), WithAppendMessages("orders", keyed...)),
 		"log_open":         orders(logOp{tag: logOpen, cursor: billing}),
 		"log_open_at":      orders(logOp{tag: logOpenAt, cursor: billing, number: math.MaxUint64}),
 		"log_produce":      produce,
@@ -73,6 +76,8 @@ func goldenRequests() map[string]request {
 		"log_read_position":       logReadRequest{log: "orders", id: 7, start: FromPosition(11), waitUntil: later},
 		"log_read_time":           logReadRequest{log: "orders", start: FromTime(time.UnixMilli(1_700_000_000_000))},
 		"log_read_end":            logReadRequest{log: "orders", start: FromEnd(), waitUntil: later},
+		"log_read_last":           logReadRequest{log: "orders", start: FromLast(20)},
+		"log_read_prefix":         logReadRequest{log: "or", isPrefix: true, token: []byte("token"), start: FromPosition(11), waitUntil: later, consumer: &billing},
 		"log_limit":               orders(logOp{tag: logLimit, retention: Retention{Age: time.Minute}}),
 		"log_consume":             logReadRequest{log: "orders", id: 7, start: FromPosition(11), waitUntil: later, consumer: &billing},
 		"log_producers":           logProducersRequest{"orders", Key("shop")},
@@ -95,6 +100,7 @@ func goldenRequests() map[string]request {
 		"compare_and_delete_revision": compareRequest{key: "city", expect: ExpectRevision(9), deletes: true},
 		"transaction_on_values":       txnRequest{Require(EveryValue(jobs, Equal, []byte("done")))},
 		"transaction_on_counter":      txnRequest{Require(Counter("stock", Greater, -1))},
+		"transaction_log_append":      txnRequest{OpLogAppend("orders", messages...).After(9)},
 		"transaction": txnRequest{
 			Require(Holds("job", 41)),
 			If(Value("city", Equal, bonn), Version(jobs, Less, 5), CreateRevision(jobs, Greater, 1), ModRevision(jobs, NotEqual, 9)).
@@ -170,7 +176,7 @@ var decoders = map[wire.Kind]func(*wire.Decoder) any{
 	wire.LogWritten: anyReply(decodeLogWritten), wire.LogPage: anyReply(decodeUnpackedPage),
 	wire.LogStatuses: anyReply(decodeLogList), wire.LogDescriptions: anyReply(decodeLogList),
 	wire.LogProducerList: anyReply(decodeProducerPage), wire.FigureList: anyReply(decodeFigures),
-	wire.Error: anyReply(decodeRefusal),
+	wire.LogPrefixPage: anyReply(decodeUnpackedPage), wire.Error: anyReply(decodeRefusal),
 }
 
 type unpackedPage struct {
@@ -198,12 +204,14 @@ func goldenReplies() map[string]any {
 	message := func(position uint64, after time.Duration, value string) Message {
 		return Message{Position: position, Time: at.Add(after * time.Millisecond), Value: []byte(value), Log: "orders"}
 	}
-	list := func(missed bool) logList {
+	list := func(missed bool, lag time.Duration) logList {
 		return logList{true, []LogStatus{{
 			Name: "orders", First: 11, Last: 303, Messages: 6, Bytes: 45, Retention: Retention{time.Minute, 1 << 30},
-			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4, missed, 0}},
+			Producers: 2, Consumers: []ConsumerStatus{{"billing", 13, 4, missed, lag}},
 		}}}
 	}
+	done := message(303, 0, "done")
+	done.Headers = []Header{{"id", []byte("a")}}
 	changed, last := notDone(ErrConditionFailed, "the log has changed"), uint64(303)
 	changed.lastPosition = &last
 	return map[string]any{
@@ -212,9 +220,10 @@ func goldenReplies() map[string]any {
 			message(11, -1000, ""), message(12, -1000, "sent"), message(300, 0, "done"),
 			message(301, 5, "paid"), message(302, 5, ""), message(303, 5, "sent"),
 		}},
+		"log_prefix_page":  unpackedPage{0, 304, true, []Message{message(302, 0, "sent"), done}},
 		"log_page_empty":   unpackedPage{next: 1},
-		"log_statuses":     list(false),
-		"log_descriptions": list(true),
+		"log_statuses":     list(false, 0),
+		"log_descriptions": list(true, 2500*time.Millisecond),
 		"log_producer_list": producerPage{true, []storedProducer{
 			{ProducerStatus: ProducerStatus{"old", 2}}, {ProducerStatus{"shop", 13}, fingerprint{goldenChecksum, true}},
 		}},
@@ -232,14 +241,15 @@ func goldenReplies() map[string]any {
 			{}, {tag: resultIf, Results: []OpResult{{tag: resultItems, Items: []Item{*item("city", "Bonn")}}}},
 			{tag: resultDeleted, Deleted: 3}, {tag: resultSum, Sum: -2}, {tag: resultKey, Key: "queue/00000000000000000012"},
 		}},
-		"place_kept":         struct{}{},
-		"got":                GetResult{*item("", "Berlin"), true, 12},
-		"got_nothing":        GetResult{Revision: 12},
-		"range_page":         Page{[]Item{*item("a", "1"), *item("b", "")}, 12, true},
-		"range_page_empty":   Page{[]Item{}, 12, false},
-		"counted":            uint64(80),
-		"history_page":       historyPage{true, []Change{{11, nil}, {9, item("", "Bonn")}}},
-		"history_page_empty": historyPage{false, []Change{}},
+		"transaction_appended": TxnResult{12, []OpResult{{tag: resultAppended, First: 10, Last: 12}}},
+		"place_kept":           struct{}{},
+		"got":                  GetResult{*item("", "Berlin"), true, 12},
+		"got_nothing":          GetResult{Revision: 12},
+		"range_page":           Page{[]Item{*item("a", "1"), *item("b", "")}, 12, true},
+		"range_page_empty":     Page{[]Item{}, 12, false},
+		"counted":              uint64(80),
+		"history_page":         historyPage{true, []Change{{11, nil}, {9, item("", "Bonn")}}},
+		"history_page_empty":   historyPage{false, []Change{}},
 		"events": batch{upto: Position{Revision: 11}, events: []Event{
 			{Revision: 9, Key: "city", Item: item("city", "Bonn"), Time: at, User: "ada"},
 			{Revision: 11, Key: "city", Previous: item("city", "Bonn"), Time: at, User: "ada"},

@@ -17,6 +17,9 @@ const prefixSuffix = "*"
 // if one of the logs has discarded unread messages, or if a restore has put messages behind the
 // reader's position.
 //
+// A restored copy of a log has the positions of its source. A reader's position passes such messages
+// only together, so a commit between them in [LogReader.Messages] makes a successor repeat the first.
+//
 // The consumers of the prefix P are stored in an empty log named "P*", whose [LogStatus] has their lag.
 type LogPrefix struct{ log Log }
 

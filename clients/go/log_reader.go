@@ -161,7 +161,8 @@ func (l Log) newReader(start LogStart) *LogReader {
 }
 
 // SetLimits limits the number and the total size of the messages that one call returns, by default
-// to 1,000 and 256 KiB. A call returns one message even if that exceeds the limits.
+// to 1,000 and 256 KiB. A call returns one message even if that exceeds the limits, and never
+// separates messages with equal positions.
 func (r *LogReader) SetLimits(messages, bytes int) { r.messagesMax, r.bytesMax = messages, bytes }
 
 // Next waits for at least one message. It has no default timeout while the log is idle, but fails
@@ -230,7 +231,8 @@ func (r *LogReader) next(ctx context.Context, wait bool) ([]Message, error) {
 	messages := make([]Message, 0, r.page.countUpTo(min(max(r.messagesMax, 1), readMessagesDefault)))
 	for bytes := 0; len(r.page.batches) > 0; {
 		bytes += len(r.page.batches[0].Value) + len(r.page.batches[0].Metadata)
-		if len(messages) > 0 && (len(messages) >= r.messagesMax || bytes > r.bytesMax) {
+		isFull := len(messages) > 0 && (len(messages) >= r.messagesMax || bytes > r.bytesMax)
+		if isFull && r.position > messages[len(messages)-1].Position {
 			break
 		}
 		messages = slices.Grow(messages, 1)[:len(messages)+1]
@@ -248,9 +250,11 @@ func (r *LogReader) take(m *Message) {
 	} else {
 		m.Key, m.Headers = nil, nil
 	}
-	r.position = m.Position + 1
 	if r.page.advance(); len(r.page.batches) == 0 {
 		r.position, r.page = r.page.next, logPage{}
+	} else {
+		// Under a prefix, the next message has the same position if its log is a restored copy.
+		r.position = min(m.Position+1, r.page.batches[0].Position)
 	}
 }
 

@@ -139,6 +139,28 @@ func TestPrefixReaderKeepsItsPositionAndTokenWhenItSkips(t *testing.T) {
 	})
 }
 
+// A limit ended a call between a message and its restored copy, and a commit there skipped the copy.
+func TestPositionPassesEqualPositionsTogether(t *testing.T) {
+	newReader := func() *LogReader {
+		r := &LogReader{messagesMax: 1, page: logPage{next: 7}}
+		for _, position := range []uint64{5, 5, 6} {
+			r.page.batches = append(r.page.batches, pageBatch{Cursor: must(packed.Open(packValues([][]byte{nil}), position, 0))})
+		}
+		return r
+	}
+	reader := newReader()
+	if count := len(must(reader.Next(t.Context()))); count != 2 || reader.Position() != 6 {
+		t.Errorf("got %d messages, and the position %d", count, reader.Position())
+	}
+	reader = newReader()
+	for range reader.Messages(t.Context()) {
+		break
+	}
+	if reader.Position() != 5 {
+		t.Errorf("the position after one message is %d", reader.Position())
+	}
+}
+
 func TestNewTokenDoesNotAbandonALongPoll(t *testing.T) {
 	withFakeNode(t, Config{}, func(t *testing.T, n *fakeNode) {
 		n.handle(wire.LogPrefixRead, func(r fakeRequest) {
