@@ -14,7 +14,7 @@ from holdfast_client import _transactions as t
 from holdfast_client import _types as y
 from holdfast_client._calls import transaction_builder
 from holdfast_client._frames import FrameReader, encode_body, encode_frame
-from holdfast_client._log_batches import checksum_with_batch, checksum_with_message
+from holdfast_client._log_batches import checksum_with_batch, checksum_with_message, encode_batch, list_of_messages
 
 CLUSTER = 0x00112233445566778899AABBCCDDEEFF
 REQUEST_ID = 0x0102030405060708
@@ -24,6 +24,7 @@ BONN = y.Item(2, 9, 3, 0, b"Bonn")
 TIME_MS = 1700000000000
 PLAIN_BATCH = b"\x01\x00\x01\x00\x03\x00\x04paid\x00\x04sent"
 MERGED_BATCH = b"\x01\x00\x02\xa0\x02\x03\xe8\x07\x00\x01\x00\x04paid\x00\x04sent\x04done"
+KEYED_BATCH = encode_batch(list_of_messages([g.NewMessage("paid", "17", {"id": "a"}), "sent", g.NewMessage("done", headers={"id": "a"})]))
 APPEND = g.AppendBatch(None, PLAIN_BATCH)
 PLAIN_CHECKSUM = 0xB8525202
 ORDERS = g.LogStatus(b"orders", 11, 303, 6, 45, g.LogRetention(60000, 1 << 30), False, 2, (g.ConsumerStatus(b"billing", 13, 4),))
@@ -127,6 +128,7 @@ SAMPLES = {
     "locks": m.Locks(y.Consistency.LINEARIZABLE, y.KeyRange(b"jo", b"jp"), 10),
     "log_append": log_write(APPEND),
     "log_append_after": log_write(g.AppendBatch(9, PLAIN_BATCH))._replace(origin=ORIGIN, operations=(t.Require(t.Holds(b"job", 41)),)),
+    "log_append_keyed": log_write(g.AppendBatch(None, KEYED_BATCH)),
     "log_commit": m.LogWrite(
         m.NO_SESSION,
         (t.Put(b"city", b"Berlin"),),
@@ -134,14 +136,16 @@ SAMPLES = {
     ),
     "log_consume": m.LogConsume(m.LogRead(b"orders", 7, g.AtPosition(11), True), b"billing", 9),
     "log_delete": log_write(g.DeleteLog()),
-    "log_descriptions": m.LogDescriptions(True, (ORDERS._replace(consumers=(g.ConsumerStatus(b"billing", 13, 4, True),)),)),
+    "log_descriptions": m.LogDescriptions(True, (ORDERS._replace(consumers=(g.ConsumerStatus(b"billing", 13, 4, True, 2500),)),)),
     "log_forget": log_write(g.ForgetCursor(g.CursorKind.PRODUCER, b"", 9)),
     "log_limit": log_write(g.Limit(60000, None)),
     "log_list": m.LogList(y.KeyRange(b"or", b"os")),
     "log_move": log_write(g.MoveConsumer(b"billing", 11)),
     "log_open": log_write(g.OpenCursor(g.CursorKind.CONSUMER, b"billing")),
+    "log_open_at": log_write(g.OpenAt(b"billing", g.POSITION_MAX)),
     "log_page": m.LogPage(7, 11, 304, True, (g.StoredBatch(300, TIME_MS, MERGED_BATCH), g.StoredBatch(303, TIME_MS + 5, PLAIN_BATCH))),
     "log_page_empty": m.LogPage(0, 1, 1, False, ()),
+    "log_prefix_page": m.PrefixPage(302, 304, True, b"token", (g.NamedBatch(b"orders", 303, TIME_MS, KEYED_BATCH),)),
     "log_produce": log_write(g.AdvanceCursor(g.CursorKind.PRODUCER, b"shop", 9, 2, 13), APPEND),
     "log_produce_fingerprint": log_write(
         g.AdvanceCursor(g.CursorKind.PRODUCER, b"shop", 9, 2, 13), APPEND, g.SaveFingerprint(b"shop", 13, g.Fingerprint(PLAIN_CHECKSUM))
@@ -152,7 +156,9 @@ SAMPLES = {
     "log_producers": m.LogProducers(b"orders", y.KeyRange.key(b"shop")),
     "log_read_beginning": m.LogRead(b"orders", 0, g.AtBeginning(), False),
     "log_read_end": m.LogRead(b"orders", 0, g.AtEnd(), True),
+    "log_read_last": m.LogRead(b"orders", 0, g.Last(20), False),
     "log_read_position": m.LogRead(b"orders", 7, g.AtPosition(11), True),
+    "log_read_prefix": m.PrefixRead(b"or", g.AtPosition(11), True, False, b"token", m.ConsumerEpoch(b"billing", 9)),
     "log_read_time": m.LogRead(b"orders", 0, g.AtTime(TIME_MS), False),
     "log_statuses": m.LogStatuses(True, (ORDERS,)),
     "log_trim": log_write(g.Trim(11)),
@@ -249,6 +255,8 @@ SAMPLES = {
             t.Advance(b"register", 41),
         ),
     ),
+    "transaction_appended": m.TransactionDone(12, (t.Appended(10, 12),)),
+    "transaction_log_append": m.Transaction(ORIGIN, (t.LogAppend(b"orders", ["paid", "", "sent"], after=9),)),
     "transaction_on_counter": m.Transaction(ORIGIN, (t.Require(t.Counter(b"stock") > -1),)),
     "transaction_on_values": m.Transaction(ORIGIN, (t.Require(t.ValuesAre(t.Relation.EQUAL, JOBS, b"done")),)),
     "transaction_done": m.TransactionDone(
@@ -278,7 +286,7 @@ SAMPLES = {
 # Only the administrative commands of the CLI use these messages, so this client does not implement them.
 BULK_MESSAGES = {"import", "import_tree", "lease_grant", "lease_revoke", "leases", "set_priority", "bulk_done", "lease_list"}
 BULK_MESSAGES |= {"set_quota", "remove_quota", "quotas", "clients", "quota_list", "client_list", "log_begin_restore", "log_restore"}
-BULK_MESSAGES |= {"log_open_at", "log_preview", "survey"}
+BULK_MESSAGES |= {"log_preview", "survey"}
 BULK_MESSAGES |= {"log_scan", "log_changes", "log_batches", "log_begin_restore_at"}
 # Only clients of protocol version 10 send this message.
 BULK_MESSAGES |= {"log_retain"}
@@ -310,7 +318,8 @@ class Golden(unittest.TestCase):
     def test_new_requests_actions_and_conditions_need_version_11(self) -> None:
         names = ("log_limit", "log_produce_fingerprint", "log_consume", "log_producers", "transaction_on_counter")
         counted = t.If([], then=[t.If([t.Counter("stock") == 0], then=[])])
-        new = [*map(SAMPLES.get, names), m.Transaction(ORIGIN, [counted])]
+        names_of_logs = ("log_append_keyed", "log_open_at", "log_read_last", "log_read_prefix", "transaction_log_append")
+        new = [*map(SAMPLES.get, names + names_of_logs), m.Transaction(ORIGIN, [counted])]
         new.append(log_write(APPEND)._replace(operations=[t.Require(t.Counter("stock") == 0)]))
         self.assertEqual({encode_body(message).version for message in new}, {11})
         self.assertEqual([encode_body(SAMPLES[name]).version for name in ("log_produce", "transaction")], [10, 10])

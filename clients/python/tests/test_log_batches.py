@@ -27,6 +27,7 @@ MALFORMED = (
     *("other_version", "unknown_flag", "no_span", "empty_span", "last_span_with_distance", "last_span_with_age"),
     *("overlapping_spans", "rising_age", "overflowing_span", "padded_number", "padded_length", "number_of_65_bits"),
     *("huge_span_count", "huge_count", "huge_length", "short_message", "trailing_byte"),
+    *("binary_header_name", "empty_metadata", "header_without_value", "truncated_key"),
 )
 ONE_MESSAGE = b"\x01\x01\x01\x00\x01\x00"
 """The header of a batch with one message, which may have metadata."""
