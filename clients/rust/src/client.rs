@@ -18,7 +18,7 @@ use protocol::{
 };
 
 use crate::clock::{Clock, within};
-use crate::core::{Core, SessionKey, Target, reads_state, stand_in};
+use crate::core::{Core, SessionKey, Target, is_long_poll, reads_state, stand_in};
 use crate::driver::Driver;
 use crate::login::ReloadableLogin;
 use crate::options::{ClientOptions, ReadFrom};
@@ -523,7 +523,7 @@ impl Client {
             (self.reader(), None)
         };
         let mut timeout = self.timeout;
-        if matches!(&log, LogRequest::Read(read) if read.wait) {
+        if is_long_poll(&log) {
             timeout.duration = timeout.duration.saturating_add(LONG_POLL_MAX);
         }
         let (request, kind) = (stand_in(&log), CallKind::Log(Box::new(log)));

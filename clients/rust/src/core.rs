@@ -71,7 +71,7 @@ use self::last_errors::LastErrors;
 use self::latency::Latency;
 pub(crate) use self::login_grace::LoginGrace;
 pub use self::logs::log_response;
-pub(crate) use self::logs::stand_in;
+pub(crate) use self::logs::{is_long_poll, stand_in};
 use self::queue::SendQueue;
 pub(crate) use self::replies::decode_welcome;
 pub(crate) use self::replies::{is_permanent, rejects_client};

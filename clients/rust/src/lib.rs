@@ -98,8 +98,8 @@ pub use connection::{Connection, Reply};
 pub use election::{Leader, Leadership, Observer};
 pub use error::Error;
 pub use log::{
-    AppendOptions, Commit, Consumer, Log, LogReader, Message, Producer, ProducerOptions, Receipt,
-    Resumption,
+    AppendOptions, Commit, Consumer, Log, LogEnd, LogPrefix, LogReader, Message, Producer,
+    ProducerOptions, Receipt, Resumption,
 };
 pub use login::{SECRET_BYTES_MAX, secret_in, secret_of, token_of};
 #[cfg(feature = "mutants")]
@@ -109,12 +109,12 @@ pub use pipeline::{GetManyReply, Pipeline, PipelineReply};
 /// The wire protocol types, as sent and received on a [`Connection`].
 pub use protocol;
 pub use protocol::{
-    Certainty, ChangePosition, ClientLoad, Condition, Consistency, ConsumerOffset, ConsumerStatus,
-    ErrorCode, Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime,
-    LockClaimant, LockMode, LockStatus, LogRetention, LogStart, LogStatus, Login, MemberChange,
-    MemberRole, MemberStatus, Members, NodeStatus, Operation, OperationResult, Order,
-    ProducerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem, Relation, RetentionChange,
-    Scan, Wait, Watch, key_number, numbered_key,
+    AsMessage, Certainty, ChangePosition, ClientLoad, Condition, Consistency, ConsumerOffset,
+    ConsumerStatus, ErrorCode, Event, EventKind, Expect, Expiry, Filter, Item, KeyChange, KeyRange,
+    Lifetime, LockClaimant, LockMode, LockStatus, LogRetention, LogStart, LogStatus, Login,
+    MemberChange, MemberRole, MemberStatus, Members, NewMessage, NodeStatus, Operation,
+    OperationResult, Order, ProducerStatus, Property, Quota, QuotaScope, QuotaStatus, RangeItem,
+    Relation, RetentionChange, Scan, Wait, Watch, key_number, numbered_key,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::Session;

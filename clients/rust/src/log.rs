@@ -5,24 +5,30 @@
 
 mod call;
 mod consumer;
+mod message;
+mod prefix;
 mod producer;
 mod reader;
 mod resumption;
 mod sender;
+mod source;
 
 use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{
-    BatchPage, CursorKind, ErrorCode, KeyRange, LogAction, LogRequest, LogStart, LogStatus,
-    LogWrite, Operation, ProducerStatus, RetentionChange,
+    AsMessage, BatchPage, CursorKind, ErrorCode, KeyRange, LogAction, LogRequest, LogStart,
+    LogStatus, LogWrite, Operation, ProducerStatus, RetentionChange,
 };
 
 pub use self::consumer::{Commit, Consumer};
+pub use self::message::Message;
+pub use self::prefix::LogPrefix;
 pub use self::producer::{Producer, ProducerOptions};
-pub use self::reader::{LogReader, Message};
+pub use self::reader::{LogEnd, LogReader};
 pub use self::resumption::Resumption;
+use self::source::Source;
 use crate::Result;
 use crate::borrowed::copy;
 use crate::client::Client;
@@ -50,6 +56,8 @@ use crate::session::Session;
 pub struct Log {
     client: Client,
     name: Bytes,
+    /// What its readers and consumers read.
+    source: Source,
 }
 
 /// The conditions and further changes of [`Log::append_with`].
@@ -64,7 +72,8 @@ impl Client {
     /// Returns a handle to a log, without contacting the cluster. A name has 1 to 255 bytes of
     /// UTF-8, without control characters.
     pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
-        Log { client: self.clone(), name: copy(name) }
+        let name = copy(name);
+        Log { client: self.clone(), source: Source::log(name.clone()), name }
     }
 
     /// Lists all logs whose names are in a range, sorted by name.
@@ -94,12 +103,13 @@ impl Log {
     }
 
     /// Appends all `messages` or none, and returns their consecutive positions. The batch has at
-    /// least one message, and the size limit of a value.
+    /// least one message, and the size limit of a value. A message is plain bytes, a
+    /// [`NewMessage`](crate::NewMessage) with a key and headers, or a received [`Message`].
     ///
     /// Concurrent appends are stored in any order. Use a [`Producer`] for a stream of messages.
     pub fn append(
         &self,
-        messages: impl IntoIterator<Item: AsRef<[u8]>>,
+        messages: impl IntoIterator<Item: AsMessage>,
     ) -> impl Future<Output = Result<Range<u64>>> + Send {
         self.append_with(messages, AppendOptions::new())
     }
@@ -116,7 +126,7 @@ impl Log {
     /// ```
     pub fn append_with(
         &self,
-        messages: impl IntoIterator<Item: AsRef<[u8]>>,
+        messages: impl IntoIterator<Item: AsMessage>,
         options: AppendOptions,
     ) -> impl Future<Output = Result<Range<u64>>> + Send {
         let (batch, AppendOptions { last, operations }) = (call::pack(messages), options);
@@ -127,7 +137,8 @@ impl Log {
                 return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
             };
             let append = LogWrite::new(self.name.clone(), [LogAction::Append { batch, last }]);
-            let first = call::write(&self.client, LogWrite { operations, ..append }).await?.number;
+            let append = call::with_operations(append, operations);
+            let first = call::write(&self.client, append).await?.number;
             Ok(first..first.saturating_add(count))
         }
     }
@@ -140,7 +151,7 @@ impl Log {
     /// Returns a reader without waiting for the cluster. For [`LogStart::End`], it requests the end
     /// at once; [`Log::open_reader`] also waits for the response.
     pub fn reader(&self, start: LogStart) -> LogReader {
-        LogReader::new(self.client.clone(), self.name.clone(), start, None)
+        LogReader::new(self.client.clone(), self.source.clone(), start, None)
     }
 
     /// Returns a reader whose start is fixed, so that it has a [position](LogReader::position). From
@@ -173,7 +184,7 @@ impl Log {
                 Err(error) if error.code() == ErrorCode::MessagesMissed => 1,
                 position => position?,
             };
-            Consumer::open(self.client.without_session(), self.name.clone(), name, position).await
+            Consumer::open(self, name, position).await
         }
     }
 
@@ -265,7 +276,7 @@ impl Log {
             LogStart::Beginning => 0,
             LogStart::Position(position) => position,
             LogStart::End => u64::MAX,
-            LogStart::Time(_) => self.open_reader(start).await?.position(),
+            LogStart::Time(_) | LogStart::Last(_) => self.open_reader(start).await?.position(),
         })
     }
 
@@ -294,7 +305,8 @@ impl AppendOptions {
         self
     }
 
-    /// Adds a requirement or a change of keys. An `if`, a read or a sequential put is not allowed.
+    /// Adds a requirement, a change of keys or a further append. An `if`, a read or a sequential put
+    /// is not allowed.
     pub fn with(mut self, operation: Operation) -> AppendOptions {
         self.operations.push(operation);
         self

@@ -11,8 +11,8 @@ use std::{fmt, mem};
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Condition, ErrorCode, KeyRange, Lifetime, Operation, OperationResult, Origin,
-    Property, RangeItem, Relation, Request, Response, Scan,
+    AsMessage, Certainty, Condition, ErrorCode, KeyRange, Lifetime, Operation, OperationResult,
+    Origin, Property, RangeItem, Relation, Request, Response, Scan,
 };
 use tokio::time::{Instant, sleep};
 
@@ -65,7 +65,8 @@ impl Client {
     ///
     /// A transaction has at most 30,000 operations and 64 `If` operations, and its total size must
     /// not exceed the value size limit (1 MiB by default). A transaction with an
-    /// [`Operation::PutNumbered`] cannot have an `If` or a sequential put.
+    /// [`Operation::PutNumbered`] cannot have an `If` or a sequential put. One with an
+    /// [`Operation::LogAppend`] has at most 16 `If` operations, and no sequential or numbered put.
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client, token: u64) -> holdfast_client::Result<()> {
@@ -246,8 +247,8 @@ struct Attempt {
     read_set: Vec<Condition>,
     /// The buffered writes. A value of `None` deletes the key.
     write_set: BTreeMap<Bytes, Option<Bytes>>,
-    /// The buffered puts of numbered keys, in order.
-    numbered_puts: Vec<Operation>,
+    /// The buffered appends and puts of numbered keys, in order. Repeating one would store it twice.
+    insertions: Vec<Operation>,
     /// Whether a failed read has discarded this attempt's earlier reads or writes. If so, the
     /// attempt must not commit.
     is_incomplete: bool,
@@ -320,7 +321,28 @@ impl OptimisticTxn {
     /// Buffers a put of a numbered key until the commit. See [`Client::put_numbered`]. The
     /// transaction's reads do not see the key, because only the commit assigns its number.
     pub fn put_numbered(&mut self, prefix: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.attempt.numbered_puts.push(Operation::put_numbered(Lifetime::Endless, prefix, value));
+        self.attempt.insertions.push(Operation::put_numbered(Lifetime::Endless, prefix, value));
+    }
+
+    /// Buffers an append of at least one message until the commit. A transaction cannot both append
+    /// and put a numbered key.
+    pub fn log_append(
+        &mut self,
+        log: impl Into<Bytes>,
+        messages: impl IntoIterator<Item: AsMessage>,
+    ) {
+        self.attempt.insertions.push(Operation::log_append(log, messages));
+    }
+
+    /// Like [`OptimisticTxn::log_append`], but the commit conflicts unless `last` is the log's last
+    /// position. See [`AppendOptions::after`](crate::AppendOptions::after).
+    pub fn log_append_after(
+        &mut self,
+        log: impl Into<Bytes>,
+        last: u64,
+        messages: impl IntoIterator<Item: AsMessage>,
+    ) {
+        self.attempt.insertions.push(Operation::log_append_after(log, last, messages));
     }
 
     /// Like [`OptimisticTxn::commit`], but with a result that the compiler warns about if it is
@@ -343,8 +365,8 @@ impl OptimisticTxn {
     /// A conflict fails with [`ErrorCode::ConditionFailed`] once the client's timeout has elapsed
     /// since the first attempt. If a resent commit conflicts and the earlier outcome was unknown,
     /// the error's outcome is unknown too, because the transaction may conflict with its own
-    /// earlier write. A commit with a numbered put is not resent after an unknown outcome, and
-    /// fails with that certainty again.
+    /// earlier write. A commit with an append or a numbered put is not resent after an unknown
+    /// outcome, and fails with that certainty again.
     pub async fn commit(&mut self) -> Result<bool> {
         let attempt = mem::take(&mut self.attempt);
         let began = self.began.take().unwrap_or_else(Instant::now);
@@ -361,9 +383,12 @@ impl OptimisticTxn {
         // Record the commit as failed before sending it, because the caller may drop this future.
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
-        if may_be_stored && matches!(operations.last(), Some(Operation::PutNumbered { .. })) {
-            let message =
-                "the earlier commit may be stored, so resending it could put a numbered key twice";
+        if may_be_stored
+            && let Some(Operation::PutNumbered { .. } | Operation::LogAppend { .. }) =
+                operations.last()
+        {
+            let message = "the earlier commit may be stored, so resending it could store a message \
+                or a numbered key twice";
             return Err(protocol::Error::unknown(ErrorCode::Unavailable, message).into());
         }
         let sent = Instant::now();
@@ -434,18 +459,18 @@ impl fmt::Debug for OptimisticTxn {
         (f.debug_struct("OptimisticTxn"))
             .field("revision", &self.attempt.revision)
             .field("reads", &self.attempt.read_set.len())
-            .field("writes", &(self.attempt.write_set.len() + self.attempt.numbered_puts.len()))
+            .field("writes", &(self.attempt.write_set.len() + self.attempt.insertions.len()))
             .finish_non_exhaustive()
     }
 }
 
 impl Attempt {
     fn has_writes(&self) -> bool {
-        !self.write_set.is_empty() || !self.numbered_puts.is_empty()
+        !self.write_set.is_empty() || !self.insertions.is_empty()
     }
 
     /// Returns the operations that commit this attempt. The list is empty if there is nothing to
-    /// write. The numbered puts come last.
+    /// write. The insertions come last.
     fn into_operations(self) -> Vec<Operation> {
         if !self.has_writes() {
             return self.failed_commit;
@@ -455,7 +480,7 @@ impl Attempt {
             None => Operation::delete(key),
         });
         let read_set = self.read_set.into_iter().map(Operation::Require);
-        read_set.chain(write_set).chain(self.numbered_puts).collect()
+        read_set.chain(write_set).chain(self.insertions).collect()
     }
 }
 

@@ -69,11 +69,17 @@ pub fn log_response(response: Response) -> Result<LogResponse, Error> {
 pub(crate) fn stand_in(log: &LogRequest) -> Request {
     if let LogRequest::Write(write) = log {
         Request::Transaction { origin: write.origin, operations: Vec::new() }
-    } else if matches!(log, LogRequest::Read(read) if read.wait) {
+    } else if is_long_poll(log) {
         Request::Watch(Watch { wait: true, ..Watch::after(KeyRange::all(), 0) })
     } else {
         Request::Get { consistency: Consistency::Linearizable, key: Bytes::new() }
     }
+}
+
+/// Returns whether the request waits for new messages.
+pub(crate) fn is_long_poll(log: &LogRequest) -> bool {
+    matches!(log, LogRequest::Read(read) if read.wait)
+        || matches!(log, LogRequest::ReadPrefix(read) if read.wait)
 }
 
 /// Wraps the frame of a [`LogResponse`]. This makes the client's only copy of a page.

@@ -6,8 +6,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use protocol::{
-    BatchBuilder, BatchPage, CursorKind, KeyRange, LogAction, LogPage, LogRequest, LogResponse,
-    LogStatus, LogWrite, ProducerStatus,
+    AsMessage, BatchBuilder, BatchPage, CursorKind, KeyRange, LogAction, LogOperation, LogRequest,
+    LogResponse, LogStatus, LogWrite, Operation, ProducerStatus,
 };
 
 use crate::client::{Client, KeptCall};
@@ -89,18 +89,25 @@ pub(super) async fn write(client: &Client, write: LogWrite) -> Result<Written> {
     written(call(client, LogRequest::Write(write)).await)
 }
 
+/// Adds `operations` to a write of a log, which takes appends only as log operations.
+pub(super) fn with_operations(mut write: LogWrite, operations: Vec<Operation>) -> LogWrite {
+    for operation in operations {
+        if let Operation::LogAppend { log, batch, last } = operation {
+            let action = LogAction::Append { batch, last };
+            write.log_operations.push(LogOperation { log, action });
+        } else {
+            write.operations.push(operation);
+        }
+    }
+    write
+}
+
 pub(super) fn written(response: Result<LogResponse>) -> Result<Written> {
     let response = response?;
     let LogResponse::Written { revision, number, bytes_max } = response else {
         return Err(unexpected(&response));
     };
     Ok(Written { revision, number, bytes_max })
-}
-
-pub(super) fn page(response: Result<LogResponse>) -> Result<LogPage> {
-    let response = response?;
-    let LogResponse::Page(page) = response else { return Err(unexpected(&response)) };
-    Ok(page)
 }
 
 pub(super) fn batches(response: LogResponse) -> Result<BatchPage> {
@@ -150,15 +157,15 @@ pub(super) async fn list<T>(
     }
 }
 
-fn unexpected(response: &LogResponse) -> Error {
+pub(super) fn unexpected(response: &LogResponse) -> Error {
     let problem = format!("a response of type {:#04x} does not match its request", response.kind());
     Error::UnexpectedReply { problem }
 }
 
-pub(super) fn pack(messages: impl IntoIterator<Item: AsRef<[u8]>>) -> BatchBuilder {
+pub(super) fn pack(messages: impl IntoIterator<Item: AsMessage>) -> BatchBuilder {
     let mut batch = BatchBuilder::new();
     for message in messages {
-        batch.push(message.as_ref());
+        batch.push(&message);
     }
     batch
 }

@@ -4,17 +4,18 @@ use std::fmt;
 
 use bytes::Bytes;
 use protocol::{
-    CursorKind, ErrorCode, LogAction, LogOperation, LogRequest, LogStart, LogWrite, Operation,
+    AsMessage, CursorKind, ErrorCode, LogAction, LogOperation, LogRequest, LogStart, LogWrite,
+    Operation,
 };
 
 use super::call::{self, Cursor, Started};
-use super::reader::{LogReader, Message};
+use super::{Log, LogEnd, LogReader, Message};
 use crate::borrowed::copy;
 use crate::client::Client;
 use crate::{Error, Result};
 
 /// A named reader whose position the cluster stores. Created by
-/// [`Log::consumer`](crate::Log::consumer).
+/// [`Log::consumer`] or [`LogPrefix::consumer`](crate::LogPrefix::consumer).
 ///
 /// The changes in a [`Commit`] take effect exactly once per message. Effects outside the cluster
 /// happen at least once, because a successor reads the messages after the last commit again.
@@ -39,6 +40,8 @@ pub struct Consumer {
     log: Bytes,
     cursor: Cursor,
     reader: LogReader,
+    /// The position before the last skip, after which the reader has none until its next read.
+    skipped_at: u64,
     /// The commit in flight. It survives a cancelled [`Consumer::commit`].
     committing: Option<Started>,
     /// The position and the write of a [`Consumer::commit_position`] that has not succeeded.
@@ -53,25 +56,23 @@ pub struct Consumer {
 pub struct Commit {
     operations: Vec<Operation>,
     appends: Vec<LogOperation>,
+    position: Option<u64>,
 }
 
 impl Consumer {
-    pub(super) async fn open(
-        client: Client,
-        log: Bytes,
-        name: Bytes,
-        position: u64,
-    ) -> Result<Consumer> {
+    pub(super) async fn open(of: &Log, name: Bytes, position: u64) -> Result<Consumer> {
+        let (client, log) = (of.client.without_session(), of.name.clone());
         let (cursor, opened) =
             Cursor::open(&client, &log, CursorKind::Consumer, name, position).await?;
         let (start, consumer) =
             (LogStart::Position(opened.number), (cursor.name.clone(), cursor.epoch));
-        let reader = LogReader::new(client.clone(), log.clone(), start, Some(consumer));
+        let reader = LogReader::new(client.clone(), of.source.clone(), start, Some(consumer));
         Ok(Consumer {
             client,
             log,
             cursor,
             reader,
+            skipped_at: 0,
             committing: None,
             unconfirmed: None,
             failure: None,
@@ -81,6 +82,11 @@ impl Consumer {
     /// See [`LogReader::set_limits`].
     pub fn set_limits(&mut self, messages_max: usize, bytes_max: usize) {
         self.reader.set_limits(messages_max, bytes_max);
+    }
+
+    /// See [`LogReader::stop_before`].
+    pub fn stop_before(&mut self, end: LogEnd) {
+        self.reader.stop_before(end);
     }
 
     /// Waits for the next messages. See [`LogReader::next`].
@@ -102,6 +108,7 @@ impl Consumer {
 
     /// See [`LogReader::skip_missed`].
     pub fn skip_missed(&mut self) {
+        self.skipped_at = self.skipped_at.max(self.position());
         self.reader.skip_missed();
     }
 
@@ -113,12 +120,13 @@ impl Consumer {
     /// If the future is dropped after it has sent the commit, the commit continues, and the
     /// consumer's next call waits for its result.
     pub async fn commit(&mut self, commit: Commit) -> Result<()> {
+        let position = commit.position.unwrap_or_else(|| self.position());
         self.finish_commit().await?;
+        self.check_delivered(position)?;
         self.confirm_position().await?;
-        let advance = self.cursor.advance(self.reader.position());
-        let mut write = LogWrite::new(self.log.clone(), [advance]);
-        write.operations = commit.operations;
+        let mut write = LogWrite::new(self.log.clone(), [self.cursor.advance(position)]);
         write.log_operations.extend(commit.appends);
+        let write = call::with_operations(write, commit.operations);
         self.committing = Some(Started::new(&self.client, LogRequest::Write(write)));
         self.finish_commit().await
     }
@@ -128,13 +136,7 @@ impl Consumer {
     ///
     /// Unlike [`Consumer::commit`], it may be called again after an error or a cancellation.
     pub async fn commit_position(&mut self, position: u64) -> Result<()> {
-        let delivered = self.position();
-        // After `skip_missed`, the reader has no position until its next read.
-        if position > delivered && delivered != 0 {
-            let message =
-                format!("cannot commit position {position}: the consumer is at {delivered}");
-            return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
-        }
+        self.check_delivered(position)?;
         self.finish_commit().await?;
         if self.unconfirmed.as_ref().is_none_or(|(earlier, _)| *earlier != position) {
             self.confirm_position().await?;
@@ -142,6 +144,16 @@ impl Consumer {
             self.unconfirmed = Some((position, write));
         }
         self.confirm_position().await
+    }
+
+    fn check_delivered(&self, position: u64) -> Result<()> {
+        let delivered = self.position().max(self.skipped_at);
+        if position > delivered {
+            let message =
+                format!("cannot commit position {position}: the consumer is at {delivered}");
+            return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
+        }
+        Ok(())
     }
 
     /// Sends the unconfirmed position, if any. Its sequence number makes a repetition harmless.
@@ -179,7 +191,19 @@ impl Commit {
         Commit::default()
     }
 
-    /// Adds a requirement or a change of keys. An `if`, a read or a sequential put is not allowed.
+    /// Stores `position` instead of the consumer's, for a program that has processed only some of the
+    /// delivered messages. The position after a message is its own plus 1. The consumer does not
+    /// deliver the later messages again, but its successor does.
+    ///
+    /// A position above the consumer's fails with [`ErrorCode::BadRequest`], and the consumer stays
+    /// usable.
+    pub fn at(mut self, position: u64) -> Commit {
+        self.position = Some(position);
+        self
+    }
+
+    /// Adds a requirement, a change of keys or an append. An `if`, a read or a sequential put is not
+    /// allowed.
     pub fn with(mut self, operation: Operation) -> Commit {
         self.operations.push(operation);
         self
@@ -189,7 +213,7 @@ impl Commit {
     pub fn append(
         mut self,
         log: impl AsRef<[u8]>,
-        messages: impl IntoIterator<Item: AsRef<[u8]>>,
+        messages: impl IntoIterator<Item: AsMessage>,
     ) -> Commit {
         if let Some(batch) = call::pack(messages).finish() {
             let action = LogAction::Append { batch, last: None };

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    BATCH_OVERHEAD_BYTES, Condition, CursorKind, ErrorCode, FINGERPRINT_SOURCE_BYTES_MAX,
-    Fingerprint, KeyRange, Operation, Tally,
+    AsMessage, BATCH_OVERHEAD_BYTES, Condition, CursorKind, ErrorCode,
+    FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint, KeyRange, Operation, Tally, message_bytes,
 };
 
 use super::call::{self, Cursor};
 use super::resumption::Resumption;
-use super::sender::Sender;
+use super::sender::{SendOptions, Sender};
 use crate::borrowed::copy;
 use crate::client::Client;
 use crate::producers::queue::{Channel, SEALED_MAX, wake_sender};
@@ -29,9 +29,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_mins(2);
 #[must_use]
 pub struct ProducerOptions {
     name: Option<Bytes>,
-    requirements: Vec<Operation>,
-    timeout: Duration,
-    linger: Duration,
+    sending: SendOptions,
 }
 
 /// Appends a stream of messages to a log, exactly once and in the order of the calls, also across
@@ -70,7 +68,8 @@ impl ProducerOptions {
     /// Creates the options of an unnamed producer without conditions.
     pub fn new() -> ProducerOptions {
         let (timeout, linger) = (TIMEOUT_DEFAULT, Duration::ZERO);
-        ProducerOptions { name: None, requirements: Vec::new(), timeout, linger }
+        let sending = SendOptions { requirements: Vec::new(), timeout, linger };
+        ProducerOptions { name: None, sending }
     }
 
     /// Names the producer. Opening it fences its predecessor, whose batches then fail with
@@ -82,20 +81,20 @@ impl ProducerOptions {
 
     /// Adds a condition that must hold for each batch, such as [`Condition::holds`].
     pub fn require(mut self, condition: Condition) -> ProducerOptions {
-        self.requirements.push(Operation::Require(condition));
+        self.sending.requirements.push(Operation::Require(condition));
         self
     }
 
     /// Sets for how long a batch is retried. The default is 2 minutes.
     pub fn timeout(mut self, timeout: Duration) -> ProducerOptions {
-        self.timeout = timeout;
+        self.sending.timeout = timeout;
         self
     }
 
     /// Makes an idle producer wait this long for further messages before it sends a batch. A full
     /// batch, a flush and a close do not wait. The default is no wait.
     pub fn linger(mut self, linger: Duration) -> ProducerOptions {
-        self.linger = linger;
+        self.sending.linger = linger;
         self
     }
 }
@@ -112,7 +111,7 @@ impl Producer {
         log: Bytes,
         options: ProducerOptions,
     ) -> Result<Producer> {
-        let ProducerOptions { name, requirements, timeout, linger } = options;
+        let ProducerOptions { name, sending } = options;
         if name.as_ref().is_some_and(Bytes::is_empty) {
             let message = "a producer's name must not be empty";
             return Err(protocol::Error::not_done(ErrorCode::BadRequest, message).into());
@@ -132,16 +131,10 @@ impl Producer {
                 own.fingerprint
             }
         };
-        let bytes_max = (opened.bytes_max as usize).saturating_sub(Tally::of(&requirements).bytes);
+        let bytes_max =
+            (opened.bytes_max as usize).saturating_sub(Tally::of(&sending.requirements).bytes);
         let channel = client.producers().add(log, resumed.as_ref().map(|it| it.checksum));
-        let sender = Sender::new(
-            &client,
-            (timeout, linger),
-            Arc::clone(&channel),
-            requirements,
-            cursor,
-            opened.number,
-        );
+        let sender = Sender::new(&client, sending, Arc::clone(&channel), cursor, opened.number);
         client.shared().spawn(sender.run(client.clone()));
         Ok(Producer {
             client,
@@ -163,12 +156,12 @@ impl Producer {
     /// opened, and returns the rest. Call it before the first [`Producer::send`].
     ///
     /// Fails with [`ErrorCode::ConditionFailed`] unless `input` starts with exactly those messages.
-    pub fn resume<I: IntoIterator<Item: AsRef<[u8]>>>(&self, input: I) -> Result<I::IntoIter> {
+    pub fn resume<I: IntoIterator<Item: AsMessage>>(&self, input: I) -> Result<I::IntoIter> {
         let (mut input, mut resumption) = (input.into_iter(), self.resumption());
         while !resumption.is_complete()
             && let Some(message) = input.next()
         {
-            resumption.skip(message.as_ref());
+            resumption.skip(&message);
         }
         resumption.finish().map(|()| input)
     }
@@ -194,7 +187,7 @@ impl Producer {
         self.resumed.as_ref().map_or(&[], |it| &it.source)
     }
 
-    /// Returns the size limit of a message, in bytes.
+    /// Returns the size limit of a message with its encoded key and headers, in bytes.
     pub fn message_bytes_max(&self) -> usize {
         self.message_bytes_max
     }
@@ -205,16 +198,16 @@ impl Producer {
     /// An oversized message fails with [`ErrorCode::TooLarge`], and the producer stays usable.
     ///
     /// This method is cancel safe: if it does not return, it has not accepted the message.
-    pub async fn send(&self, message: impl AsRef<[u8]>) -> Result<Receipt> {
+    pub async fn send(&self, message: impl AsMessage) -> Result<Receipt> {
         self.send_from(message, &[]).await
     }
 
     /// Like [`Producer::send`], and records where the message came from, such as an offset in a file.
     /// A named producer stores the `source` of each batch's last message atomically with the batch.
     /// It has at most 52 bytes.
-    pub async fn send_from(&self, message: impl AsRef<[u8]>, source: &[u8]) -> Result<Receipt> {
+    pub async fn send_from(&self, message: impl AsMessage, source: &[u8]) -> Result<Receipt> {
         loop {
-            if let Some(receipt) = self.try_send(message.as_ref(), source)? {
+            if let Some(receipt) = self.try_send(&message, source)? {
                 return Ok(receipt);
             }
             let room = self.channel.room.notified();
@@ -238,7 +231,7 @@ impl Producer {
 
     /// Returns `None` if the buffer is full.
     #[inline]
-    fn try_send(&self, message: &[u8], source: &[u8]) -> Result<Option<Receipt>> {
+    fn try_send(&self, message: &impl AsMessage, source: &[u8]) -> Result<Option<Receipt>> {
         let mut queue = self.channel.lock();
         if let Some(failure) = queue.failure.clone() {
             drop(queue);
@@ -249,13 +242,14 @@ impl Producer {
             let message = "the producer was closed with its client";
             return Err(protocol::Error::not_done(ErrorCode::ShuttingDown, message).into());
         }
-        if message.len() > self.message_bytes_max {
-            return Err(too_large("message", message.len(), self.message_bytes_max));
+        let bytes = message_bytes(message);
+        if bytes > self.message_bytes_max {
+            return Err(too_large("message", bytes, self.message_bytes_max));
         }
         if source.len() > FINGERPRINT_SOURCE_BYTES_MAX {
             return Err(too_large("source", source.len(), FINGERPRINT_SOURCE_BYTES_MAX));
         }
-        let bytes = message.len() + BATCH_OVERHEAD_BYTES;
+        let bytes = bytes + BATCH_OVERHEAD_BYTES;
         let is_full = queue.open.bytes() + bytes > self.batch_bytes && queue.open.count() > 0;
         if is_full {
             if queue.sealed.len() >= SEALED_MAX {

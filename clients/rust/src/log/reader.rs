@@ -1,19 +1,19 @@
-//! Reads the messages of a log in order, one page at a time.
+//! Reads the messages of a log or a prefix in order, one page at a time.
 //!
 //! Invariant: the reader moves on only when it accepts a page, so any request may be dropped.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::{fmt, vec};
+use std::{fmt, mem, vec};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use protocol::{
-    Batch, BatchError, ErrorCode, LogPage, LogRead, LogRequest, LogStart, Messages, StoredBatch,
-};
+use protocol::{Batch, BatchError, ErrorCode, LogStart, Messages, StoredBatch, message_bytes};
 
-use super::call::{self, Started};
+use super::call::Started;
+use super::message::Message;
+use super::source::{Page, Source};
 use crate::client::Client;
 use crate::{Error, Result};
 
@@ -21,33 +21,31 @@ use crate::{Error, Result};
 const MESSAGES_MAX_DEFAULT: usize = 1_000;
 const BYTES_MAX_DEFAULT: usize = 256 << 10;
 
-/// A message of a log.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Where a reader stops. See [`LogReader::stop_before`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
-pub struct Message {
-    /// The position that the cluster has assigned.
-    pub position: u64,
-    /// When the cluster stored the message, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// The appended bytes. They share the memory of their page, about 1 MiB, so copy a value that
-    /// you keep for long.
-    pub value: Bytes,
+pub enum LogEnd {
+    /// At the first message with this or a higher position.
+    Position(u64),
+    /// At the first message that was stored at or after this time, in milliseconds since the Unix
+    /// epoch.
+    Time(u64),
 }
 
-/// A reader of a log, created by [`Log::reader`](crate::Log::reader).
+/// A reader of one log or of all logs under a prefix, created by [`Log::reader`](crate::Log::reader)
+/// or [`LogPrefix::reader`](crate::LogPrefix::reader).
 ///
 /// It yields each message once and in order. If unread messages have been trimmed, or the log has
 /// been deleted, it fails with [`ErrorCode::MessagesMissed`] until [`LogReader::skip_missed`].
 ///
-/// As a [`Stream`], it yields the results of [`LogReader::next`] and never ends.
+/// As a [`Stream`], it yields the results of [`LogReader::next`], and ends only after
+/// [`LogReader::stop_before`].
 #[must_use = "a reader does nothing until it is read"]
 pub struct LogReader {
     client: Client,
-    log: Bytes,
+    source: Source,
     /// The name and the epoch of the consumer that this reader belongs to.
     consumer: Option<(Bytes, u64)>,
-    /// The log's ID in the last page, or 0.
-    id: u64,
     /// Where the next page starts.
     start: LogStart,
     position: u64,
@@ -59,9 +57,19 @@ pub struct LogReader {
     long_poll: Option<Started>,
     /// Whether the last page reached the end of the log.
     is_at_end: bool,
+    /// Whether the cluster has accepted the reader's start.
+    has_page: bool,
     has_missed: bool,
     messages_max: usize,
     bytes_max: usize,
+    bound: Option<Bound>,
+}
+
+/// The lowest position and the lowest time that a reader does not deliver.
+#[derive(Clone, Copy)]
+struct Bound {
+    position: u64,
+    time_ms: u64,
 }
 
 /// The rest of a page.
@@ -69,7 +77,10 @@ struct Unread {
     /// The message that is delivered next, if it has been decoded.
     ahead: Option<Message>,
     current: Option<(Bytes, Messages)>,
+    /// The log of the current batch, if the reader has a prefix.
+    log: Option<Bytes>,
     batches: vec::IntoIter<StoredBatch>,
+    logs: vec::IntoIter<Bytes>,
     /// The position below which messages are skipped.
     start: u64,
     /// The position from which the next page is read.
@@ -81,24 +92,25 @@ struct Unread {
 impl LogReader {
     pub(super) fn new(
         client: Client,
-        log: Bytes,
+        source: Source,
         start: LogStart,
         consumer: Option<(Bytes, u64)>,
     ) -> LogReader {
         let mut reader = LogReader {
             client,
-            log,
+            source,
             consumer,
-            id: 0,
             start,
             position: if let LogStart::Position(position) = start { position } else { 0 },
             unread: None,
             read: None,
             long_poll: None,
             is_at_end: false,
+            has_page: false,
             has_missed: false,
             messages_max: MESSAGES_MAX_DEFAULT,
             bytes_max: BYTES_MAX_DEFAULT,
+            bound: None,
         };
         if start == LogStart::End {
             reader.read = Some(reader.request(false));
@@ -106,18 +118,50 @@ impl LogReader {
         reader
     }
 
-    /// Waits until a start at the end or at a time has become a position.
+    /// Waits until the start has become a position.
     pub(super) async fn resolve(&mut self) -> Result<()> {
         if self.is_resolved() { Ok(()) } else { poll_fn(|cx| self.poll_page(cx, false)).await }
     }
 
-    /// Limits the number of messages that one call returns, and the total size of their values. The
-    /// defaults are 1,000 and 256 KiB. The limits never hold back a call's first message.
+    /// Limits the number of messages that one call returns, and their total size. The defaults are
+    /// 1,000 and 256 KiB. The limits never hold back a call's first message.
     pub fn set_limits(&mut self, messages_max: usize, bytes_max: usize) {
         (self.messages_max, self.bytes_max) = (messages_max.max(1), bytes_max);
     }
 
-    /// Waits for the next messages, and returns at least one.
+    /// Makes the reader stop at `end`, or at the end of the log if it gets there first. It then never
+    /// waits for new messages: [`LogReader::next`] and [`LogReader::try_next`] return an empty result.
+    ///
+    /// A position and a time both apply. A second end of the same kind replaces the first, and the
+    /// reader continues from where it has stopped.
+    ///
+    /// ```no_run
+    /// # async fn example(log: holdfast_client::Log) -> holdfast_client::Result<()> {
+    /// use holdfast_client::{LogEnd, LogStart};
+    ///
+    /// let mut reader = log.reader(LogStart::Position(100));
+    /// reader.stop_before(LogEnd::Position(200));
+    /// while let messages = reader.next().await?
+    ///     && !messages.is_empty()
+    /// {
+    ///     println!("{messages:?}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn stop_before(&mut self, end: LogEnd) {
+        let bound = self.bound.get_or_insert(Bound::NONE);
+        match end {
+            LogEnd::Position(position) => bound.position = position,
+            LogEnd::Time(time_ms) => bound.time_ms = time_ms,
+        }
+        if self.has_page {
+            // Only a page that is requested from now on shows the current end.
+            (self.read, self.long_poll, self.is_at_end) = (None, None, false);
+        }
+    }
+
+    /// Waits for the next messages, and returns at least one unless the reader has
+    /// [stopped](LogReader::stop_before).
     ///
     /// This method is cancel safe and can be called again after an error: no message is skipped or
     /// duplicated. It fails if the cluster stays unreachable for the client's timeout, plus up to
@@ -143,16 +187,17 @@ impl LogReader {
     }
 
     /// Returns the position from which a new reader continues after the messages so far. While a
-    /// start at the end or at a time is unresolved, it is `u64::MAX`, at which no reader can start.
+    /// start at the end, at a time or at the last messages is unresolved, it is `u64::MAX`, at which no
+    /// reader can start.
     pub fn position(&self) -> u64 {
         if self.is_resolved() { self.position } else { u64::MAX }
     }
 
-    /// After [`ErrorCode::MessagesMissed`], continues at the oldest retained message. Does nothing
-    /// at any other time.
+    /// After [`ErrorCode::MessagesMissed`], continues at the oldest retained message, or for a prefix
+    /// with every retained message from the reader's position on. Does nothing at any other time.
     pub fn skip_missed(&mut self) {
-        if self.has_missed {
-            (self.id, self.position, self.has_missed) = (0, 0, false);
+        if mem::take(&mut self.has_missed) && self.source.skip_missed() {
+            self.position = 0;
             self.restart(LogStart::Beginning);
         }
     }
@@ -178,7 +223,8 @@ impl LogReader {
             *(if wait { &mut self.long_poll } else { &mut self.read }) = Some(request);
             return Poll::Pending;
         };
-        let page = call::page(response).inspect_err(|error| {
+        let page = response.and_then(|response| self.source.accept(response, self.position));
+        let page = page.inspect_err(|error| {
             self.has_missed |= error.code() == ErrorCode::MessagesMissed;
             self.restart(self.start);
         })?;
@@ -187,46 +233,51 @@ impl LogReader {
     }
 
     fn request(&self, wait: bool) -> Started {
-        let (log, consumer) = (self.log.clone(), self.consumer.clone());
-        let read = LogRead { log, id: self.id, start: self.start, wait, consumer };
-        Started::new(&self.client, LogRequest::Read(read))
+        Started::new(&self.client, self.source.request(self.start, wait, self.consumer.clone()))
     }
 
-    fn accept(&mut self, page: LogPage) {
-        let LogPage { id, start, next, more, batches } = page;
-        if id != self.id || !batches.is_empty() {
+    fn accept(&mut self, page: Page) {
+        let Page { start, next, more, batches, logs, is_new_log } = page;
+        if is_new_log || !batches.is_empty() {
             self.long_poll = None;
         }
-        (self.id, self.is_at_end, self.has_missed) = (id, !more, false);
+        (self.has_page, self.is_at_end, self.has_missed) = (true, !more, false);
         if batches.is_empty() {
             self.position = self.position.max(next);
             self.start = LogStart::Position(self.position);
         } else {
             (self.position, self.start) = (self.position.max(start), LogStart::Position(next));
-            let batches = batches.into_iter();
+            let (batches, logs) = (batches.into_iter(), logs.into_iter());
+            let (ahead, current, log) = (None, None, None);
             self.unread =
-                Some(Unread { ahead: None, current: None, batches, start, next, count: 0 });
+                Some(Unread { ahead, current, log, batches, logs, start, next, count: 0 });
         }
-        if more {
+        if more && self.bound.is_none_or(|bound| next < bound.position) {
             self.read = Some(self.request(false));
         }
     }
 
-    /// Returns the next messages of the current page, or `None` if it has none.
+    /// Returns the next messages of the current page, none if the reader has stopped, or `None` if it
+    /// needs another page.
     fn take_unread(&mut self) -> Result<Option<Vec<Message>>> {
-        let Some(unread) = &mut self.unread else { return Ok(None) };
-        let messages = match unread.take(self.messages_max, self.bytes_max) {
-            Ok(messages) => messages,
-            Err(error) => {
-                self.restart(LogStart::Position(self.position));
-                return Err(Error::UnexpectedReply { problem: error.to_string() });
+        if let Some(unread) = &mut self.unread {
+            let bound = self.bound.unwrap_or(Bound::NONE);
+            let messages = match unread.take(self.messages_max, self.bytes_max, bound) {
+                Ok(messages) => messages,
+                Err(error) => {
+                    self.restart(LogStart::Position(self.position));
+                    return Err(Error::UnexpectedReply { problem: error.to_string() });
+                }
+            };
+            self.position = unread.ahead.as_ref().map_or(unread.next, |ahead| ahead.position);
+            self.unread.take_if(|unread| unread.ahead.is_none());
+            if !messages.is_empty() || self.unread.is_some() {
+                return Ok(Some(messages));
             }
-        };
-        self.position = unread.ahead.as_ref().map_or(unread.next, |ahead| ahead.position);
-        if unread.ahead.is_none() {
-            self.unread = None;
         }
-        Ok((!messages.is_empty()).then_some(messages))
+        let is_reached =
+            |it: Bound| self.is_at_end || self.has_page && self.position >= it.position;
+        Ok(self.bound.is_some_and(is_reached).then(Vec::new))
     }
 
     /// Drops the current page and the requests.
@@ -240,34 +291,52 @@ impl Stream for LogReader {
     type Item = Result<Vec<Message>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_messages(cx).map(Some)
+        let is_end = |result: &Result<Vec<Message>>| result.as_ref().is_ok_and(Vec::is_empty);
+        self.poll_messages(cx).map(|result| (!is_end(&result)).then_some(result))
     }
 }
 
 impl fmt::Debug for LogReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("LogReader");
-        fields.field("log", &self.log).field("position", &self.position).finish_non_exhaustive()
+        fields
+            .field("source", &self.source)
+            .field("position", &self.position)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Bound {
+    const NONE: Bound = Bound { position: u64::MAX, time_ms: u64::MAX };
+
+    #[inline]
+    fn admits(self, message: &Message) -> bool {
+        message.position < self.position && message.time_ms < self.time_ms
     }
 }
 
 impl Unread {
-    /// Returns messages within the limits, and leaves the one after them in `ahead`.
+    /// Returns messages within the limits and the bound, and leaves the one after them in `ahead`.
     fn take(
         &mut self,
         messages_max: usize,
         bytes_max: usize,
+        bound: Bound,
     ) -> std::result::Result<Vec<Message>, BatchError> {
         if self.ahead.is_none() {
             self.ahead = self.decode()?;
         }
-        let Some(first) = self.ahead.take() else { return Ok(Vec::new()) };
-        let mut bytes = first.value.len();
+        let Some(first) = self.ahead.take_if(|it| bound.admits(it)) else { return Ok(Vec::new()) };
+        let mut bytes = message_bytes(&first);
         let mut messages = Vec::with_capacity(messages_max.min(self.count));
         messages.push(first);
         while let Some(message) = self.decode()? {
-            bytes += message.value.len();
-            if messages.len() >= messages_max || bytes > bytes_max {
+            bytes += message_bytes(&message);
+            // A restored copy of a log has the positions of its source, and no commit can separate
+            // two messages at one position.
+            let is_full = (messages.len() >= messages_max || bytes > bytes_max)
+                && messages.last().is_some_and(|last| last.position != message.position);
+            if is_full || !bound.admits(&message) {
                 self.ahead = Some(message);
                 break;
             }
@@ -282,9 +351,7 @@ impl Unread {
             if let Some((bytes, messages)) = &mut self.current {
                 while let Some(packed) = messages.next(bytes)? {
                     if packed.position >= self.start {
-                        let (position, time_ms) = (packed.position, packed.time_ms);
-                        let value = bytes.slice(packed.value);
-                        return Ok(Some(Message { position, time_ms, value }));
+                        return Ok(Some(Message::new(packed, bytes, self.log.as_ref())));
                     }
                 }
             }
@@ -292,7 +359,7 @@ impl Unread {
             let batch = Batch::open(&stored.bytes)?;
             self.count = usize::try_from(batch.summary().count).unwrap_or(0);
             let messages = batch.messages(stored.position, stored.time_ms);
-            self.current = Some((stored.bytes, messages));
+            (self.current, self.log) = (Some((stored.bytes, messages)), self.logs.next());
         }
     }
 }

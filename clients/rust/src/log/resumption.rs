@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use protocol::{ErrorCode, Fingerprint};
+use protocol::{AsMessage, ErrorCode, Fingerprint};
 
 use crate::Result;
 use crate::producers::queue::Channel;
@@ -33,7 +33,7 @@ impl Resumption<'_> {
     }
 
     /// Skips the input's next message.
-    pub fn skip(&mut self, message: &[u8]) {
+    pub fn skip(&mut self, message: &(impl AsMessage + ?Sized)) {
         self.count += 1;
         self.checksum = Fingerprint::with_message(self.checksum, message);
     }

@@ -29,6 +29,14 @@ use crate::{Error, Result};
 const FULL_BACKOFF_MIN: Duration = Duration::from_millis(20);
 const FULL_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// The options of a producer that apply to its batches.
+#[derive(Clone, Debug)]
+pub(super) struct SendOptions {
+    pub(super) requirements: Vec<Operation>,
+    pub(super) timeout: Duration,
+    pub(super) linger: Duration,
+}
+
 /// The background task. Dropping it, as its runtime does at shutdown, fails the remaining messages.
 pub(super) struct Sender {
     /// A client with the producer's timeout.
@@ -64,12 +72,12 @@ struct InFlight {
 impl Sender {
     pub(super) fn new(
         client: &Client,
-        (timeout, linger): (Duration, Duration),
+        options: SendOptions,
         channel: Arc<Channel>,
-        requirements: Vec<Operation>,
         cursor: Cursor,
         progress: u64,
     ) -> Sender {
+        let SendOptions { requirements, timeout, linger } = options;
         let (client, in_flight) = (client.with_timeout(timeout), VecDeque::new());
         let linger = Linger { duration: linger, timer: None };
         Sender { client, timeout, linger, channel, requirements, cursor, progress, in_flight }

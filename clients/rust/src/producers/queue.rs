@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
-use protocol::{BatchBuilder, Fingerprint};
+use protocol::{AsMessage, BatchBuilder, Fingerprint};
 use tokio::sync::Notify;
 
 use super::receipt::{Outcome, Receipt};
@@ -103,7 +103,7 @@ impl Channel {
 
 impl Queue {
     #[inline]
-    pub(crate) fn push(&mut self, message: &[u8], source: &[u8]) -> Receipt {
+    pub(crate) fn push(&mut self, message: &impl AsMessage, source: &[u8]) -> Receipt {
         let receipt = Receipt::new(&self.open_outcome, self.open.count());
         self.open.push(message);
         self.open_source.clear();

@@ -10,7 +10,7 @@ use protocol::{Certainty, Expect, LogRequest, Request, Response, Tally};
 use super::room::{CallKind, Place, Submission, WaitingCall};
 use super::{Phase, Shared, State, Timeout, Waiter, closed};
 use crate::clock::within;
-use crate::core::{Call, CallOptions, Micros, Ticket, is_control};
+use crate::core::{Call, CallOptions, Micros, Ticket, is_control, is_long_poll};
 use crate::{Error, Result};
 
 /// The memory that a call needs in addition to its keys and values, in bytes.
@@ -67,7 +67,7 @@ impl Shared {
         if let CallKind::Log(log) = &call.kind {
             if let LogRequest::Write(write) = &**log {
                 bytes += write.batch_bytes() + Tally::of(&write.operations).bytes;
-            } else if matches!(&**log, LogRequest::Read(read) if read.wait) {
+            } else if is_long_poll(log) {
                 // A long poll counts against the limit on watches instead, so that it does not
                 // block other calls.
                 return 0;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_client::{
     Certainty, Client, ClientOptions, Condition, Consistency, Consumer, Error, Expect, Item,
-    KeyRange, Leadership, LockGuard, LockOptions, Log, LogReader, Login, Operation,
+    KeyRange, Leadership, LockGuard, LockOptions, Log, LogPrefix, LogReader, Login, Operation,
     OperationResult, OptimisticTxn, Pipeline, PipelineReply, RangeItem, ReadFrom, Relation, Result,
     Scan, Session, SessionState, Tls, Wait, Watch, Watcher, secret_in,
 };
@@ -30,6 +30,7 @@ enum Object {
     Leadership(Arc<Mutex<Option<Leadership>>>),
     Watcher(Arc<Mutex<Watcher>>),
     Log(Log),
+    Prefix(LogPrefix),
     Producer(Arc<Mutex<logs::Sender>>),
     Reader(Arc<Mutex<LogReader>>),
     Consumer(Arc<Mutex<Consumer>>),
@@ -92,6 +93,12 @@ impl Driver {
                     // A Rust application closes a watcher by dropping it.
                     self.handles.lock().await.remove(text(&request["on"]));
                     return Ok(Value::Null);
+                }
+                if let ("copy", Object::Log(log)) = (operation, &object) {
+                    let source = self.handles.lock().await[text(&request["source"])].object.clone();
+                    let Object::Reader(reader) = source else { panic!("the source is a reader") };
+                    let messages = reader.lock().await.try_next().await?;
+                    return Ok(json!(log.append(&messages).await?.start));
                 }
                 let mut is_closed = closed.subscribe();
                 let limit = seconds(&request["cancel_after"]).unwrap_or(Duration::MAX);
@@ -165,6 +172,9 @@ async fn call(object: Object, operation: &str, request: &Value) -> Result<Outcom
             on_draft(&mut *draft.lock().await, operation, request).await?
         }
         (Object::Log(log), _) => return logs::on_log(&log, operation, request).await,
+        (Object::Prefix(prefix), _) => {
+            return logs::on_source(logs::Source::Prefix(&prefix), operation, request).await;
+        }
         (Object::Producer(sender), _) => {
             logs::on_producer(&mut *sender.lock().await, operation, request).await?
         }
@@ -259,6 +269,7 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             client.logs(keys(request)).await?.iter().map(|log| text_json(&log.name)).collect()
         }
         "log" => return Ok(created(Object::Log(client.log(field("name"))))),
+        "log_prefix" => return Ok(created(Object::Prefix(client.log_prefix(field("prefix"))))),
         "lock" => {
             let (names, options, wait) = claim(request);
             let ttl = ttl.expect("a client's lock has a TTL");
@@ -330,6 +341,13 @@ async fn on_draft(draft: &mut OptimisticTxn, operation: &str, request: &Value) -
         }
         "delete" => {
             draft.delete(field("key"));
+            Value::Null
+        }
+        "log_append" => {
+            match request["after"].as_u64() {
+                Some(last) => draft.log_append_after(field("log"), last, logs::values(request)),
+                None => draft.log_append(field("log"), logs::values(request)),
+            }
             Value::Null
         }
         "commit" => json!(draft.commit().await?),
@@ -497,6 +515,13 @@ fn operation(fields: &Value) -> Operation {
         "add" => Operation::add(bytes(&fields["key"]), amount(fields)),
         "delete" => Operation::Delete(keys(fields)),
         "range" => Operation::Read(Scan::new(keys(fields))),
+        "log_append" => {
+            let (log, messages) = (bytes(&fields["log"]), logs::values(fields));
+            match fields["after"].as_u64() {
+                Some(last) => Operation::log_append_after(log, last, messages),
+                None => Operation::log_append(log, messages),
+            }
+        }
         other => panic!("unknown operation {other}"),
     }
 }
@@ -526,6 +551,7 @@ fn results_json(results: Vec<OperationResult>) -> Value {
         OperationResult::Deleted(count) => json!(count),
         OperationResult::Added(number) => json!(number),
         OperationResult::Read { items, .. } => items_json(items),
+        OperationResult::Appended { first, last } => json!({ "first": first, "last": last }),
         _ => panic!("unknown result"),
     };
     results.into_iter().map(result_json).collect()

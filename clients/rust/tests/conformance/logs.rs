@@ -4,8 +4,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use holdfast_client::{
-    AppendOptions, Commit, Consumer, Log, LogReader, LogStart, LogStatus, Message, Operation,
-    Producer, ProducerOptions, Receipt, Result, RetentionChange,
+    AppendOptions, AsMessage, Commit, Consumer, Log, LogEnd, LogPrefix, LogReader, LogStart,
+    LogStatus, Message, NewMessage, Operation, Producer, ProducerOptions, Receipt, Result,
+    RetentionChange,
 };
 use serde_json::{Value, json};
 
@@ -24,6 +25,23 @@ pub(crate) struct Sender {
     receipts: Vec<Receipt>,
 }
 
+/// What a reader or a consumer reads.
+#[derive(Clone, Copy)]
+pub(crate) enum Source<'a> {
+    Log(&'a Log),
+    Prefix(&'a LogPrefix),
+}
+
+/// Evaluates a call that [`Log`] and [`LogPrefix`] both have.
+macro_rules! on_either {
+    ($source:expr, $it:ident => $call:expr) => {
+        match $source {
+            Source::Log($it) => $call,
+            Source::Prefix($it) => $call,
+        }
+    };
+}
+
 pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Result<Outcome> {
     let name = || bytes(&request["name"]);
     let result = match operation {
@@ -33,7 +51,7 @@ pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Resul
                 options = options.after(last);
             }
             let options = key_operations(request).into_iter().fold(options, AppendOptions::with);
-            json!(log.append_with(list(&request["values"], bytes), options).await?.start)
+            json!(log.append_with(values(request), options).await?.start)
         }
         "status" => log.status().await?.as_ref().map_or(Value::Null, status_json),
         "trim" => json!(log.trim(number(&request["before"])).await?),
@@ -49,8 +67,6 @@ pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Resul
                 .collect()
         }
         "delete" => json!(log.delete().await?),
-        "move_consumer" => json!(log.move_consumer(name(), start(&request["to"])).await?),
-        "forget_consumer" => json!(log.forget_consumer(name()).await?),
         "forget_producer" => json!(log.forget_producer(name()).await?),
         "producer" => {
             let producer = log.producer(producer_options(request)).await?;
@@ -58,17 +74,48 @@ pub(crate) async fn on_log(log: &Log, operation: &str, request: &Value) -> Resul
             let sender = Sender { producer: Some(producer), receipts: Vec::new() };
             return Ok((resumed, Some(Object::Producer(shared(sender)))));
         }
+        _ => return on_source(Source::Log(log), operation, request).await,
+    };
+    Ok((result, None))
+}
+
+pub(crate) async fn on_source(
+    source: Source<'_>,
+    operation: &str,
+    request: &Value,
+) -> Result<Outcome> {
+    let name = || bytes(&request["name"]);
+    let from = request.get("from").map_or(LogStart::Beginning, start);
+    let result = match operation {
+        "move_consumer" => {
+            json!(on_either!(source, it => it.move_consumer(name(), start(&request["to"])).await?))
+        }
+        "forget_consumer" => json!(on_either!(source, it => it.forget_consumer(name()).await?)),
+        "messages" => {
+            let (mut reader, mut messages) =
+                (on_either!(source, it => it.reader(from)), Vec::new());
+            let before = LogEnd::Position(request["before"].as_u64().unwrap_or(u64::MAX));
+            reader.stop_before(request["until_ms"].as_u64().map_or(before, LogEnd::Time));
+            while let page = reader.next().await?
+                && !page.is_empty()
+            {
+                messages.extend(page);
+            }
+            messages_json(&messages)
+        }
         "reader" => {
-            let from = start(&request["from"]);
-            let mut reader =
-                if from == LogStart::End { log.open_reader(from).await? } else { log.reader(from) };
+            let mut reader = if from == LogStart::End {
+                on_either!(source, it => it.open_reader(from).await?)
+            } else {
+                on_either!(source, it => it.reader(from))
+            };
             if let Some(messages_max) = messages_max(request) {
                 reader.set_limits(messages_max, READ_BYTES_MAX);
             }
             return Ok(created(Object::Reader(shared(reader))));
         }
         "consumer" => {
-            let mut consumer = log.consumer(name()).await?;
+            let mut consumer = on_either!(source, it => it.consumer_from(name(), from).await?);
             if let Some(messages_max) = messages_max(request) {
                 consumer.set_limits(messages_max, READ_BYTES_MAX);
             }
@@ -88,7 +135,7 @@ pub(crate) async fn on_producer(
     Ok(match operation {
         "send" => {
             let producer = producer.as_ref().expect("the producer is open");
-            for value in list(&request["values"], bytes) {
+            for value in values(request) {
                 receipts.push(producer.send(value).await?);
             }
             Value::Null
@@ -96,7 +143,7 @@ pub(crate) async fn on_producer(
         "offer" => {
             let producer = producer.as_ref().expect("the producer is open");
             let (wait, before) = (seconds(&request["wait"]).expect("a wait"), receipts.len());
-            for value in list(&request["values"], bytes) {
+            for value in values(request) {
                 let Ok(sent) = tokio::time::timeout(wait, producer.send(value)).await else {
                     break;
                 };
@@ -106,7 +153,7 @@ pub(crate) async fn on_producer(
         }
         "resume" => {
             let producer = producer.as_ref().expect("the producer is open");
-            producer.resume(list(&request["values"], bytes))?.map(|it| text_json(&it)).collect()
+            producer.resume(values(request))?.map(|it| text_json(it.value())).collect()
         }
         "flush" => {
             producer.as_ref().expect("the producer is open").flush().await?;
@@ -153,12 +200,24 @@ pub(crate) async fn on_consumer(
         "commit" => {
             let mut commit = key_operations(request).into_iter().fold(Commit::new(), Commit::with);
             for append in request["appends"].as_array().into_iter().flatten() {
-                commit = commit.append(bytes(&append["log"]), list(&append["values"], bytes));
+                commit = commit.append(bytes(&append["log"]), values(append));
             }
-            consumer.commit(commit).await?;
+            consumer
+                .commit(request["position"].as_u64().into_iter().fold(commit, Commit::at))
+                .await?;
             Value::Null
         }
         _ => panic!("unknown operation {operation}"),
+    })
+}
+
+/// Returns the messages in the field `values`.
+pub(crate) fn values(request: &Value) -> Vec<NewMessage> {
+    list(&request["values"], |fields| {
+        let message = NewMessage::new(bytes(fields.get("value").unwrap_or(fields)));
+        let message = fields["key"].as_str().into_iter().fold(message, NewMessage::key);
+        let headers = fields["headers"].as_array().into_iter().flatten();
+        headers.fold(message, |message, header| message.header(text(&header[0]), text(&header[1])))
     })
 }
 
@@ -187,6 +246,8 @@ fn messages_max(request: &Value) -> Option<usize> {
 fn start(value: &Value) -> LogStart {
     if value.is_number() {
         LogStart::Position(number(value))
+    } else if let Some(count) = value["last"].as_u64() {
+        LogStart::Last(count)
     } else if value.is_object() {
         LogStart::Time(number(&value["time_ms"]))
     } else {
@@ -199,14 +260,29 @@ fn start(value: &Value) -> LogStart {
 }
 
 fn messages_json(messages: &[Message]) -> Value {
-    let message_json = |it: &Message| json!({ "position": it.position, "time_ms": it.time_ms, "value": text_json(&it.value) });
+    let message_json = |it: &Message| {
+        let headers = it.headers().map(|(name, value)| json!([name, text_json(value)]));
+        json!({
+            "position": it.position,
+            "time_ms": it.time_ms,
+            "value": text_json(&it.value),
+            "key": it.key().map(text_json),
+            "headers": headers.collect::<Value>(),
+            "log": it.log().map(|log| text_json(log)),
+        })
+    };
     messages.iter().map(message_json).collect()
 }
 
 fn status_json(status: &LogStatus) -> Value {
     let consumers = status.consumers.iter().map(|it| {
-        let name = text_json(&it.name);
-        json!({ "name": name, "position": it.position, "lag": it.lag, "missed": it.has_missed })
+        json!({
+            "name": text_json(&it.name),
+            "position": it.position,
+            "lag": it.lag,
+            "lag_ms": it.lag_ms,
+            "missed": it.has_missed,
+        })
     });
     json!({
         "first": status.first,
