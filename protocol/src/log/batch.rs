@@ -176,7 +176,7 @@ impl BatchBuilder {
     /// Returns the encoded batch, or `None` if it has no message.
     pub fn finish(self) -> Option<Bytes> {
         let BatchBuilder { mut bytes, count, has_metadata } = self;
-        let mut header = if has_metadata { PREAMBLE_WITH_METADATA } else { PREAMBLE }.to_vec();
+        let mut header = preamble(has_metadata);
         put_number(&mut header, 1);
         Span { distance: 0, count, age: 0 }.write(&mut header);
         let start = HEADER_BYTES_MAX.checked_sub(header.len())?;
@@ -224,10 +224,7 @@ impl<'a> Batch<'a> {
     pub fn check(&self) -> Result<(), BatchError> {
         let mut offset = self.messages_offset;
         for _ in 0..self.summary.count {
-            let metadata = read_metadata(self.bytes, &mut offset)?;
-            if !metadata.is_empty() {
-                Metadata::open(self.bytes.get(metadata).unwrap_or_default())?;
-            }
+            read_metadata(self.bytes, &mut offset)?;
             read_value(self.bytes, &mut offset)?;
         }
         if offset == self.bytes.len() { Ok(()) } else { Err(BatchError::Messages) }
@@ -349,11 +346,15 @@ pub fn merge_batches(batches: &[(u64, u64, &[u8])]) -> Result<Bytes, BatchError>
         span_count += batch.summary.spans;
         messages.push(bytes.get(batch.messages_offset..).unwrap_or_default());
     }
-    let mut header = PREAMBLE.to_vec();
+    let mut header = preamble(batches.iter().any(|(.., bytes)| Batch::has_metadata(bytes)));
     put_number(&mut header, span_count);
     let merged = [&[&header[..], &spans[..]], &messages[..]].concat().concat();
     Batch::open(&merged)?.check()?;
     Ok(merged.into())
+}
+
+fn preamble(has_metadata: bool) -> Vec<u8> {
+    if has_metadata { PREAMBLE_WITH_METADATA } else { PREAMBLE }.to_vec()
 }
 
 #[inline]
@@ -389,9 +390,11 @@ fn read_metadata(batch: &[u8], offset: &mut usize) -> Result<Range<usize>, Batch
     }
     *offset += METADATA_MARKER.len();
     let metadata = read_value(batch, offset)?;
-    // Every message has one encoding, so that a copy has the same fingerprint.
-    let is_empty = matches!(batch.get(metadata.clone()), Some([] | [0]));
-    if is_empty { Err(BatchError::Metadata) } else { Ok(metadata) }
+    match batch.get(metadata.clone()).unwrap_or_default() {
+        // Every message has one encoding, so that a copy has the same fingerprint.
+        [] | [0] => Err(BatchError::Metadata),
+        bytes => Metadata::open(bytes).map(|_| metadata),
+    }
 }
 
 #[inline]

@@ -170,9 +170,14 @@ fn documented_version_table_lists_new_requests() {
         let added: Vec<&str> = row.expect("the version has a row").split([' ', ',']).collect();
         for (name, message) in samples::all() {
             let (kind, since) = match message {
-                // A version may add conditions and actions without adding a kind.
+                // A version may add conditions, actions and starts without adding a kind.
                 Message::Request(Request::Transaction { .. })
-                | Message::LogRequest(LogRequest::Write(_))
+                | Message::LogRequest(
+                    LogRequest::Write(_)
+                    | LogRequest::Read(protocol::LogRead {
+                        start: protocol::LogStart::Last(_), ..
+                    }),
+                )
                 | Message::Hello(_)
                 | Message::LogResponse(..)
                 | Message::BulkResponse(_)

@@ -74,7 +74,16 @@ impl PrefixReader {
                 (self.must_skip, self.has_missed, self.is_at_end) = (true, true, false);
                 Ok(())
             }
-            Err(error) => process.failed("prefix-read", &error),
+            Err(error) => {
+                // The old node of a run with an upgrade may never restart.
+                if error.code() == ErrorCode::UpgradePending
+                    && process.may_be_old()
+                    && self.position == 0
+                {
+                    self.verified = stored;
+                }
+                process.failed("prefix-read", &error)
+            }
         }
     }
 

@@ -56,6 +56,11 @@ impl<'a> Process<'a> {
         self.ctx.now_us()
     }
 
+    /// Whether the run begins with a node that supports only the lowest feature level.
+    pub(super) fn may_be_old(&self) -> bool {
+        self.plan.upgrade_us > 0
+    }
+
     /// Returns the end of a random pause. Pauses are short once the faults have stopped.
     pub(super) fn pause(&mut self, pause_us: &RangeInclusive<u64>) -> u64 {
         let pause_us = self.random.skewed(pause_us);

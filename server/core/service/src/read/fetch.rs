@@ -11,7 +11,7 @@ use super::batch_page::UnfinishedBatches;
 use super::errors::explain;
 use super::kv::KvQuery;
 use super::log_page::UnfinishedPage;
-use super::log_prefix::page::UnfinishedPrefixPage;
+use super::log_prefix::PrefixQuery;
 use super::page::MissingValues;
 use super::transaction::for_each_read;
 use super::{Query, Step, TxnRecord};
@@ -36,8 +36,8 @@ pub(super) enum Partial {
     Transaction(TxnRecord),
     /// A page of a log.
     Log(UnfinishedPage),
-    /// A page of the logs under a prefix.
-    Prefix(UnfinishedPrefixPage),
+    /// A read of the logs under a prefix.
+    Prefix(Box<PrefixQuery>),
     /// A page of batches for a backup.
     Batches(UnfinishedBatches),
 }
@@ -93,7 +93,7 @@ impl Fetch {
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
             Partial::Transaction(record) => Step::Unfinished(Query::Transaction(record)),
             Partial::Log(page) => Step::Done(page.finish()?),
-            Partial::Prefix(page) => Step::Done(page.finish()?),
+            Partial::Prefix(query) => query.end_round()?,
             Partial::Batches(page) => Step::Done(page.finish()?),
         })
     }
@@ -145,7 +145,7 @@ impl Partial {
             Partial::Kv(query) => query.for_each_new_value(visit),
             Partial::Transaction(record) => record.for_each_value(visit),
             Partial::Batches(it) => it.values.iter_mut().for_each(|value| visit(&mut value.bytes)),
-            Partial::Prefix(it) => it.values.iter_mut().for_each(|value| visit(&mut value.bytes)),
+            Partial::Prefix(query) => query.values_mut().for_each(visit),
             Partial::Log(it) => {
                 it.values.iter_mut().for_each(|(_, value)| visit(value));
             }

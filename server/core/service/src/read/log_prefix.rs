@@ -7,37 +7,30 @@
 //! The reader's [`Token`] carries what a node needs to continue at the end of the logs. Before the
 //! end, a node that does not have the reader's merge in its cache builds a new one.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-
 use bytes::Bytes;
 use protocol::{
-    Error, ErrorCode, KeyRange, LogStart, PrefixRead, RANGE_PAGE_BYTES_MAX, StoredBatch,
-    prefix_log_name,
+    Error, ErrorCode, KeyRange, LogResponse, LogStart, PrefixPage, PrefixRead, prefix_log_name,
 };
 use state::{AbortReason, PrefixReader, RELEASE_0_2_LEVEL, State, log_key_range};
 
-use self::merge::{LOG_COST, Merge};
-use self::page::{PrefixValue, UnfinishedPrefixPage};
+use self::load::Load;
+use self::merge::Merge;
 use self::token::Token;
+use self::window::Window;
 use super::errors::abort_error;
 use super::fetch::{Fetch, Partial};
 use super::log::{LogWait, future_position};
 use super::page::Page;
 use super::{Query, Reply, STEP_COST_MAX, Step, Usage, View};
+use crate::api::op_result::OpResult;
 
 mod cache;
+mod load;
 mod merge;
-pub(super) mod page;
 mod token;
+mod window;
 
 pub(crate) use cache::MergeCache;
-
-/// A page loads about this much at most. A packed extent is loaded whole, although a page has only
-/// a part of it if other logs have messages in between.
-const LOADED_BYTES_MAX: usize = 8 << 20;
-/// The limit for the values that may all hold a page's first position, which it must load together.
-const OVERLAPPING_BYTES_MAX: usize = 128 << 20;
 
 /// A read of one page, which may take several steps.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +38,17 @@ pub(crate) struct PrefixQuery {
     read: PrefixRead,
     cache: MergeCache,
     /// `None` before the first step.
-    merge: Option<Merge>,
+    reading: Option<Reading>,
+}
+
+/// What a node knows about one reader, between the steps of a page or between two pages.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Reading {
+    merge: Merge,
+    /// The messages that are loaded. The merge catches up again only when they are delivered.
+    window: Window,
+    /// Present while the window is being filled.
+    load: Option<Load>,
 }
 
 impl PrefixQuery {
@@ -54,7 +57,7 @@ impl PrefixQuery {
         read.token = Token::decode(&read.token)?.map_or_else(Bytes::new, Token::encode);
         read.prefix = Bytes::copy_from_slice(&read.prefix);
         read.consumer = read.consumer.map(|(name, epoch)| (Bytes::copy_from_slice(&name), epoch));
-        Ok(PrefixQuery { read, cache: cache.clone(), merge: None })
+        Ok(PrefixQuery { read, cache: cache.clone(), reading: None })
     }
 
     /// Returns the range of the logs' names.
@@ -64,7 +67,7 @@ impl PrefixQuery {
 
     /// Returns the estimated memory of the earlier steps' results.
     pub(super) fn bytes(&self) -> usize {
-        self.merge.as_ref().map_or(0, Merge::bytes)
+        self.reading.as_ref().map_or(0, Reading::bytes)
     }
 
     /// Returns whether a log under the prefix may have got a message after `revision`.
@@ -73,8 +76,43 @@ impl PrefixQuery {
         logs.any(|(index, log)| index >= STEP_COST_MAX || log.name().starts_with(&self.read.prefix))
     }
 
-    /// Returns the merge with which the read begins.
-    fn start(&self, state: &State) -> Result<Merge, Error> {
+    /// Iterates over the values of the current round, in the order in which it recorded them.
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
+        self.reading.iter_mut().flat_map(|it| &mut it.load).flat_map(Load::values_mut)
+    }
+
+    /// Continues after the values of a round have been loaded.
+    pub(super) fn end_round(mut self: Box<Self>) -> Result<Step<OpResult>, Error> {
+        let mut reading = self.reading.take().expect("a round has begun");
+        let load = reading.load.as_mut().expect("a round has begun");
+        if !load.end_round(&mut reading.window)? {
+            self.reading = Some(reading);
+            return Ok(Step::Unfinished(Query::Prefix(self)));
+        }
+        reading.load = None;
+        reading.window.separate()?;
+        Ok(Step::Done(self.page(reading, false)))
+    }
+
+    /// Takes a page from the window. If that `is_old`, it cannot show that no messages follow.
+    fn page(&self, mut reading: Reading, is_old: bool) -> OpResult {
+        let (start, (batches, next)) = (reading.merge.reader.position, reading.window.take_page());
+        let more = is_old || reading.window.has_end() || !reading.window.is_empty();
+        let token = self.cache.keep(reading, next, more).encode();
+        OpResult::Log(LogResponse::PrefixPage(PrefixPage { start, next, more, token, batches }))
+    }
+
+    /// Suspends a read that has found no message.
+    fn wait(mut self: Box<Self>, reading: Reading) -> Reply {
+        let (position, revision) = (reading.merge.reader.position, reading.merge.revision());
+        let token = self.cache.keep(reading, position, false).encode();
+        let (start, keys) = (LogStart::Position(position), log_key_range(&self.names()));
+        self.read = PrefixRead { start, token, wait: false, skip: false, ..self.read };
+        Reply::Waits(Box::new(LogWait { keys, revision, read: Query::Prefix(self) }))
+    }
+
+    /// Returns what the node knows about the reader when the read begins.
+    fn start(&self, state: &State) -> Result<Reading, Error> {
         let PrefixRead { prefix, start, skip, token, consumer, .. } = &self.read;
         if state.level() < RELEASE_0_2_LEVEL {
             let message = "reading a prefix of logs needs feature level 13; finish the upgrade";
@@ -87,29 +125,32 @@ impl PrefixQuery {
             LogStart::Time(_) | LogStart::Last(_) => unreachable!("the request is valid"),
         };
         future_position(state, position).map_or(Ok(()), Err)?;
+        let token = Token::decode(token)?.filter(|it| it.revision <= state.revision());
+        let mut seen_revision = token.filter(|it| it.next <= position).map_or(0, |it| it.revision);
         if let Some((name, epoch)) = consumer {
             let log = state.log(&prefix_log_name(prefix));
             let log = log.filter(|log| log.has_consumer_epoch(name, *epoch));
             let log = log.ok_or_else(|| abort_error(0, AbortReason::Fenced))?;
-            accepted_revision = accepted_revision.max(log.consumer_revision(name));
+            let stored = log.prefix_consumer(name, position);
+            accepted_revision = accepted_revision.max(stored.accepted_revision);
+            seen_revision = seen_revision.max(stored.seen_revision);
         }
-        if *skip {
-            accepted_revision = state.revision();
-        }
-        let token = Token::decode(token)?.filter(|it| it.revision <= state.revision());
-        let reader = PrefixReader {
-            position,
-            accepted_revision: accepted_revision.max(token.map_or(0, |it| it.accepted_revision)),
-            seen_revision: token.filter(|it| it.next <= position).map_or(0, |it| it.revision),
+        accepted_revision = match token {
+            _ if *skip => state.revision(),
+            Some(token) => accepted_revision.max(token.accepted_revision),
+            None => accepted_revision,
         };
-        let continued = token.filter(|it| it.next == position && !skip).and_then(|token| {
-            let at_end = || Merge::new(prefix.clone(), reader);
-            token.is_at_end.then(at_end).or_else(|| self.cache.take(prefix, token))
-        });
-        Ok(match continued {
-            Some(merge) => merge.continued(reader),
-            None => Merge::new(prefix.clone(), reader),
-        })
+        let is_consumer = consumer.is_some();
+        let reader = PrefixReader { position, accepted_revision, seen_revision, is_consumer };
+        let new = || Reading {
+            merge: Merge::new(prefix.clone(), reader),
+            window: Window::default(),
+            load: None,
+        };
+        let continued = token
+            .filter(|it| it.next == position && !skip)
+            .and_then(|it| it.is_at_end.then(new).or_else(|| self.cache.take(prefix, it)));
+        Ok(continued.map_or_else(new, |it| Reading { merge: it.merge.continued(reader), ..it }))
     }
 }
 
@@ -120,100 +161,37 @@ impl View<'_> {
         mut query: Box<PrefixQuery>,
         usage: &mut Usage,
     ) -> Result<Step<Reply>, Error> {
-        let mut merge = query.merge.take().map_or_else(|| query.start(self.state), Ok)?;
-        let mut cost = 0;
-        let is_current = merge.catch_up(self.state, &mut cost)?;
-        usage.spend(cost);
-        if !is_current {
-            query.merge = Some(merge);
-            return Ok(Step::Unfinished(Query::Prefix(query)));
+        let mut reading = query.reading.take().map_or_else(|| query.start(self.state), Ok)?;
+        let Reading { merge, window, load } = &mut reading;
+        if load.is_none() && !window.is_empty() {
+            return Ok(Step::Done(Reply::Result(query.page(reading, true))));
         }
         let mut size = Page::new(0);
-        let (values, end) = self.next_values(&merge, &mut size)?;
+        if load.is_none() {
+            let is_current = merge.catch_up(self.state, &mut size.cost)?;
+            usage.spend(std::mem::take(&mut size.cost));
+            if !is_current {
+                query.reading = Some(reading);
+                return Ok(Step::Unfinished(Query::Prefix(query)));
+            }
+            *window = Window::new(merge.reader.position, merge.limit());
+            if query.read.wait && merge.is_empty() {
+                return Ok(Step::Done(query.wait(reading)));
+            }
+        }
+        load.get_or_insert_default().begin_round(self, merge, window, &mut size)?;
         usage.spend(size.cost);
-        if values.is_empty() && end.is_none() && query.read.wait {
-            let position = merge.reader.position;
-            let token = Token::after(&merge, position, false).encode();
-            let (start, read) = (LogStart::Position(position), query.read);
-            query.read = PrefixRead { start, token, wait: false, skip: false, ..read };
-            let (keys, revision) = (log_key_range(&query.names()), self.state.revision());
-            let read = Query::Prefix(query);
-            return Ok(Step::Done(Reply::Waits(Box::new(LogWait { keys, revision, read }))));
-        }
-        size.reserve(merge.bytes());
-        let page = UnfinishedPrefixPage { merge, cache: query.cache, values, end };
+        size.reserve(reading.bytes());
+        query.reading = Some(reading);
         Ok(match size.into_missing(self.reader) {
-            None => Step::Done(Reply::Result(page.finish()?)),
-            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Prefix(page), missing)),
+            None => query.end_round()?.map(Reply::Result),
+            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Prefix(query), missing)),
         })
-    }
-
-    /// Loads the values that hold the next messages, in the order of their first positions. Also
-    /// returns the position below which no other value has a message, unless none has any.
-    fn next_values(
-        &self,
-        merge: &Merge,
-        size: &mut Page,
-    ) -> Result<(Vec<PrefixValue>, Option<u64>), Error> {
-        let (mut values, mut unopened) = (Vec::new(), merge.logs().peekable());
-        // The logs of the page, and the position of each one's next value.
-        let (mut opened, mut next_values) = (Vec::new(), BinaryHeap::new());
-        // The last position and the size of each loaded value that the page has not passed yet.
-        let mut unpassed = BinaryHeap::new();
-        let (mut loaded_bytes, mut passed_bytes, mut first) = (0, 0, None);
-        loop {
-            let lowest = next_values.peek().map_or(u64::MAX, |Reverse((position, _))| *position);
-            if let Some(entry) = unopened.next_if(|entry| entry.position < lowest) {
-                next_values.push(Reverse((entry.position, opened.len())));
-                opened.push((entry.name, merge.open(self.state, entry)?));
-            }
-            let Some(Reverse((position, index))) = next_values.pop() else {
-                return Ok((values, merge.limit()));
-            };
-            if merge.limit().is_some_and(|limit| position >= limit) {
-                return Ok((values, merge.limit()));
-            }
-            let (name, log) = &opened[index];
-            let Some(value) = log.values_from(position).next() else { continue };
-            let (content, batches) = (value.content, value.content.batches as usize);
-            let bytes = value.item.value_bytes as usize
-                + batches * (StoredBatch::OVERHEAD_BYTES + size_of::<u32>() + name.len());
-            while let Some(&Reverse((last, bytes))) = unpassed.peek()
-                && last < position
-            {
-                passed_bytes += bytes;
-                unpassed.pop();
-            }
-            let is_full = passed_bytes + bytes > RANGE_PAGE_BYTES_MAX
-                || loaded_bytes + bytes > LOADED_BYTES_MAX
-                || size.cost >= STEP_COST_MAX
-                || !size.may_read_more();
-            if is_full && position > *first.get_or_insert(position) {
-                return Ok((values, Some(position)));
-            }
-            if loaded_bytes > OVERLAPPING_BYTES_MAX {
-                return Err(too_many_overlap(position));
-            }
-            first.get_or_insert(position);
-            (loaded_bytes, size.cost) = (loaded_bytes + bytes, size.cost + LOG_COST / 2);
-            size.reserve(bytes);
-            unpassed.push(Reverse((content.last.position, bytes)));
-            values.push(PrefixValue {
-                log: (*name).clone(),
-                beginning: log.beginning(),
-                content,
-                bytes: self.load(value.key(), &value.item, false, size),
-            });
-            let next = log.first_from(content.last.position + 1);
-            next_values.extend(next.map(|position| Reverse((position, index))));
-        }
     }
 }
 
-fn too_many_overlap(position: u64) -> Error {
-    let message = format!(
-        "more than {OVERLAPPING_BYTES_MAX} bytes of merged or restored batches may hold position \
-         {position}; read these logs with longer prefixes"
-    );
-    Error::not_done(ErrorCode::TooLarge, message)
+impl Reading {
+    fn bytes(&self) -> usize {
+        self.merge.bytes() + self.window.bytes() + self.load.as_ref().map_or(0, Load::bytes)
+    }
 }

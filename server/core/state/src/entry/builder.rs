@@ -8,6 +8,7 @@ use protocol::{Condition, TRANSACTION_ORDERED_MAX, position_digits};
 use super::decoded::decode_command;
 use super::layout::{TRANSACTION, peek_command};
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
+use crate::counters::copied_position_limit;
 use crate::level::FIRST_LEVEL;
 use crate::operation::{ConditionRef, Operations};
 use engine::bytes_reader::Cursor;
@@ -26,6 +27,9 @@ pub struct EntryBuilder {
     /// The spans of the prefixes of the records that have no position yet, each with the number of
     /// positions that it takes.
     unassigned: Vec<(Range<usize>, u64)>,
+    /// The highest position that a restore in the entry may store, and the exclusive limit on it.
+    restored: u64,
+    restored_limit: u64,
 }
 
 impl EntryBuilder {
@@ -41,6 +45,7 @@ impl EntryBuilder {
         self.count = 0;
         self.ordered = 0;
         self.unassigned.clear();
+        (self.restored, self.restored_limit) = (0, copied_position_limit(now_ms));
         self.bytes.put_u16_le(ENTRY_VERSION);
         self.bytes.put_u16_le(0);
         self.bytes.put_u32_le(0);
@@ -54,6 +59,8 @@ impl EntryBuilder {
         assert_eq!(stated, Some(encoded_command.len()), "`push` takes exactly one encoded command");
         if let Some(operations) = operations_of(encoded_command) {
             self.ordered += ordered_compares(operations);
+            let restored = operations.restored_positions().filter(|it| *it < self.restored_limit);
+            self.restored = restored.fold(self.restored, u64::max);
             // A transaction has neither a key nor a value before its operations.
             let start = self.bytes.len() + COMMAND_HEADER_BYTES;
             let spans = operations.prefix_spans();
@@ -74,7 +81,11 @@ impl EntryBuilder {
 
     /// Gives the records of the commands so far consecutive positions after `last`, and returns the
     /// last position.
-    pub fn assign_positions(&mut self, mut last: u64) -> u64 {
+    ///
+    /// The positions also follow the restored ones. An append that commits after a restore would
+    /// otherwise lie behind a reader of both logs.
+    pub fn assign_positions(&mut self, last: u64) -> u64 {
+        let mut last = last.max(self.restored);
         for (prefix, count) in self.unassigned.drain(..) {
             last += count;
             let digits = self.bytes.get_mut(prefix.end..).and_then(<[u8]>::first_chunk_mut);

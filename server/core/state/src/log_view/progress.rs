@@ -14,6 +14,8 @@ pub struct PrefixReader {
     pub accepted_revision: u64,
     /// The reader has seen every restore and delete up to this revision.
     pub seen_revision: u64,
+    /// Whether the reader is a consumer, for whose prefix the state records every deleted log.
+    pub is_consumer: bool,
 }
 
 /// Why a [`PrefixReader`] cannot get all messages of a log.
@@ -70,16 +72,33 @@ impl LogView<'_> {
         prefix_of_log_name(self.name()).filter(|_| self.last() == 0)
     }
 
-    /// Returns the revision that created a consumer, or moved it to the beginning or the end. A
-    /// consumer of a prefix accepts every loss up to that revision.
-    pub fn consumer_revision(&self, name: &[u8]) -> u64 {
+    /// Describes a consumer of a prefix that this log stores. It accepts the losses up to its
+    /// creation or its last move to the beginning or the end, and the restores up to its own.
+    pub fn prefix_consumer(&self, name: &[u8], position: u64) -> PrefixReader {
         let item = self.keys.item(&self.log().cursor(CursorKind::Consumer, name));
-        item.map_or(0, |item| item.to_ref().create_revision)
+        PrefixReader {
+            position,
+            accepted_revision: item.map_or(0, |item| item.to_ref().create_revision),
+            seen_revision: self.keys.mod_revision(&self.log().restore_end()),
+            is_consumer: true,
+        }
+    }
+
+    /// Returns the highest position of a deleted log under the prefix whose consumers this log
+    /// stores, and the revision of the last such delete.
+    pub(crate) fn prefix_deletes(&self) -> (u64, u64) {
+        self.number(&self.log().prefix_deletes()).unwrap_or_default()
+    }
+
+    /// Returns the number in a key, and the key's mod revision.
+    fn number(&self, key: &[u8]) -> Option<(u64, u64)> {
+        let item = self.keys.item(key)?;
+        Some((u64::from_le_bytes(inline(item).try_into().ok()?), item.to_ref().mod_revision))
     }
 
     /// Returns what a reader of a prefix has lost in this log, and not accepted yet.
     pub fn loss(&self, reader: PrefixReader) -> Option<Loss> {
-        let PrefixReader { position, accepted_revision, seen_revision } = reader;
+        let PrefixReader { position, accepted_revision, seen_revision, .. } = reader;
         // The head's revision is an upper bound on that of the last trim.
         if self.beginning() > position
             && self.has_overtaken(position)
@@ -90,9 +109,8 @@ impl LogView<'_> {
         if self.head.restored_ms == 0 {
             return None;
         }
-        let key = self.log().restore_end();
-        let end = u64::from_le_bytes(inline(self.keys.item(&key)?).try_into().ok()?);
-        let is_behind = self.keys.mod_revision(&key) > accepted_revision.max(seen_revision)
+        let (end, revision) = self.number(&self.log().restore_end())?;
+        let is_behind = revision > accepted_revision.max(seen_revision)
             && position <= end
             && self.first_from(0).is_some_and(|first| first < position);
         is_behind.then_some(Loss::Restored)

@@ -208,6 +208,16 @@ impl<'a> Operations<'a> {
         })
     }
 
+    /// Iterates over the highest positions that the operations of a restore store.
+    pub(crate) fn restored_positions(self) -> impl Iterator<Item = u64> + use<'a> {
+        let opcodes = [LogOpcode::RestoreBatch, LogOpcode::FinishRestore].map(|it| it as u8);
+        let restores = self.select(move |it| it.kind == LOG && opcodes.contains(&it.variant));
+        restores.filter_map(|placed| {
+            let Operation::Log(operation) = placed.operation else { return None };
+            Some(operation.highest_position())
+        })
+    }
+
     /// Returns whether the operations on logs may stand where they do.
     pub(super) fn has_logs_in_place(self) -> bool {
         let headers = || self.headers().map(|(header, _)| header);

@@ -340,6 +340,21 @@ fn positions_continue_after_the_restore_of_an_emptied_log() {
     assert_eq!(pair.append("log", &["a"]), 5_001);
 }
 
+/// Regression: an append that the leader proposed right behind a restore got a lower position, so a
+/// reader of both logs could pass it.
+#[test]
+fn append_behind_an_unapplied_restore_follows_the_restored_positions() {
+    let mut pair = Pair::new();
+    pair.write("copy", [LogAction::BeginRestore { replace: false }]);
+    let id = pair.node.state.revision();
+    let finish = LogAction::FinishRestore { id, deleted: 5_000, floor: 5_001 };
+    let writes = [LogWrite::new("copy", [finish]), LogWrite::new("log", [append(&["a"])])];
+    for entry in writes.map(|write| pair.propose(Origin::NONE, &command(&write))) {
+        assert_eq!(abort_reason(pair.apply(&entry)), None);
+    }
+    assert_eq!(pair.messages("log")[0].0, 5_001);
+}
+
 #[test]
 fn ordinary_writes_cannot_reach_a_log_and_no_log_hides_ordinary_keys() {
     let (mut pair, key) = (Pair::new(), numbered_key(&[LOG_KEYS, b"log\0\x01"].concat(), 1));

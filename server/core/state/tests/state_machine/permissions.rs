@@ -197,7 +197,6 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         let needs = [needs, vec![(READ, KEYS, "z")]].concat();
         operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, needs));
     }
-    operations.push((Operation::log_append("log", ["message"]), vec![(WRITE, KEYS, "log")]));
     // `Operation` is not exhaustive, so the lint takes the compiler's place for a new variant.
     #[deny(clippy::wildcard_enum_match_arm)]
     let kind = |(operation, _): &(Operation, _)| match operation {
@@ -208,13 +207,14 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         Operation::Add { .. } => 4,
         Operation::PutSequential { .. } => 5,
         Operation::Advance { .. } => 6,
-        Operation::LogAppend { .. } => 7,
         // Reads are not part of the command, and a numbered put cannot be in an `if`. The tests of
-        // the service and of the APIs cover their permissions.
-        Operation::Read(_) | Operation::PutNumbered { .. } => panic!("{operation:?} has no row"),
+        // the service and of the APIs cover their permissions. An append has a test of its own.
+        Operation::Read(_) | Operation::PutNumbered { .. } | Operation::LogAppend { .. } => {
+            panic!("{operation:?} has no row")
+        }
         _ => unreachable!(),
     };
-    for wanted in 0..=7 {
+    for wanted in 0..=6 {
         assert!(operations.iter().any(|row| kind(row) == wanted), "no row of kind {wanted}");
     }
     operations
@@ -335,6 +335,21 @@ fn counter_condition_requires_permission_to_read_its_key() {
         let command = transaction(std::slice::from_ref(&require));
         let signed = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &command);
         assert_eq!(is_forbidden(apply(&mut node, &signed).unwrap()), is_denied, "{need:?}");
+    }
+}
+
+#[test]
+fn append_in_any_branch_requires_permission_to_write_its_log() {
+    for operation in placed(Operation::log_append("a", ["message"])) {
+        for (need, is_denied) in
+            [((WRITE, KEYS, "a"), false), ((WRITE, KEYS, "b"), true), ((READ, KEYS, "a"), true)]
+        {
+            let (mut node, user) = node(&[need]);
+            node.raise(state::RELEASE_0_2_LEVEL);
+            let command = transaction(std::slice::from_ref(&operation));
+            let signed = signed_with(user, Credential::CERTIFICATE, Origin::NONE, &command);
+            assert_eq!(is_forbidden(apply(&mut node, &signed).unwrap()), is_denied, "{need:?}");
+        }
     }
 }
 

@@ -8,6 +8,7 @@
 //! entry does, before the reader passes the lost message.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use protocol::{Error, ErrorCode, KeyRange};
@@ -18,10 +19,10 @@ use crate::read::STEP_COST_MAX;
 
 /// The work of visiting one log, in the unit of [`STEP_COST_MAX`].
 pub(super) const LOG_COST: usize = 8;
-/// A merge keeps the entries with the lowest positions that fit into this size: about 80,000.
+/// A merge keeps the entries with the lowest positions that fit into this size: about 75,000.
 const MERGE_BYTES_MAX: usize = 8 << 20;
 /// The memory of an entry, apart from its name.
-const ENTRY_BYTES: usize = 88;
+pub(super) const ENTRY_BYTES: usize = 96;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Merge {
@@ -30,8 +31,8 @@ pub(super) struct Merge {
     phase: Phase,
     /// The merge reflects the deletes, and unless it is new the appends, up to this revision.
     revision: u64,
-    /// The ID of each log, by its next position and its name.
-    entries: BTreeMap<(u64, Bytes), u64>,
+    /// The ID and the last position of each log, by its next position and its name.
+    entries: BTreeMap<(u64, Bytes), (u64, u64)>,
     entry_bytes: usize,
     /// The lowest position of an entry that did not fit.
     limit: Option<u64>,
@@ -52,11 +53,13 @@ enum Phase {
 }
 
 /// A log with its next position.
-#[derive(Clone, Copy)]
-pub(super) struct Entry<'a> {
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Entry {
     pub(super) position: u64,
-    pub(super) name: &'a Bytes,
-    id: u64,
+    pub(super) name: Bytes,
+    pub(super) id: u64,
+    /// The log's last position at the merge's revision.
+    pub(super) last: u64,
 }
 
 impl Merge {
@@ -102,23 +105,31 @@ impl Merge {
         self.entry_bytes + self.restoring.iter().map(|name| ENTRY_BYTES + name.len()).sum::<usize>()
     }
 
-    /// Iterates over the entries, in the order of their positions.
-    pub(super) fn logs(&self) -> impl Iterator<Item = Entry<'_>> {
-        self.entries.iter().map(|((position, name), id)| Entry {
+    /// Returns whether no log has a message to read.
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.limit.is_none()
+    }
+
+    /// Iterates over the entries that follow `last`, in the order of their positions.
+    pub(super) fn entries_after<'a>(
+        &'a self,
+        last: Option<&Entry>,
+    ) -> impl Iterator<Item = Entry> + use<'a> {
+        let start =
+            last.map_or(Bound::Unbounded, |it| Bound::Excluded((it.position, it.name.clone())));
+        let entries = self.entries.range((start, Bound::Unbounded));
+        entries.map(|((position, name), (id, last))| Entry {
             position: *position,
-            name,
+            name: name.clone(),
             id: *id,
+            last: *last,
         })
     }
 
     /// Returns the log of an entry, unless it has lost messages since the entry was made.
-    pub(super) fn open<'a>(
-        &self,
-        state: &'a State,
-        entry: Entry<'_>,
-    ) -> Result<LogView<'a>, Error> {
-        let log = state.log(entry.name).filter(|log| log.id() == entry.id);
-        let log = log.ok_or_else(|| self.missed(entry.name, Loss::Discarded))?;
+    pub(super) fn open<'a>(&self, state: &'a State, entry: &Entry) -> Result<LogView<'a>, Error> {
+        let log = state.log(&entry.name).filter(|log| log.id() == entry.id);
+        let log = log.ok_or_else(|| self.missed(&entry.name, Loss::Discarded))?;
         self.check(&log).map(|()| log)
     }
 
@@ -207,7 +218,7 @@ impl Merge {
         let Some(next) = next.filter(|next| self.limit.is_none_or(|limit| *next < limit)) else {
             return Ok(());
         };
-        if self.entries.insert((next, name()), log.id()).is_none() {
+        if self.entries.insert((next, name()), (log.id(), log.last())).is_none() {
             self.entry_bytes += ENTRY_BYTES + log.name().len();
         }
         // The entries at the reader's position stay, so that every page moves the reader.
@@ -230,6 +241,7 @@ impl Merge {
         match state.deleted_log_under(&self.prefix, self.revision, self.reader) {
             None => Ok(()),
             Some(DeletedLog::Named(name)) => Err(self.missed(&name, Loss::Discarded)),
+            Some(DeletedLog::Unnamed) => Err(self.error("a log with later messages was deleted")),
             Some(DeletedLog::Forgotten) => Err(self.error(
                 "the cluster no longer knows the names of all logs that were deleted with later \
                  messages",

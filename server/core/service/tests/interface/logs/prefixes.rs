@@ -160,6 +160,26 @@ fn replay_of_many_logs_includes_the_appends_between_its_pages() {
     assert_eq!(reader.positions(cluster), Ok(vec![last]));
 }
 
+/// Regression: each page loaded 8 MiB of packed extents, and had only a few messages of each.
+#[test]
+fn interleaved_packed_extents_fill_their_pages() {
+    let (cluster, logs, value) = (&mut Cluster::start(3), names("e/", 200), "x".repeat(3_000));
+    let mut expected = Vec::new();
+    for _ in 0..20 {
+        expected.extend(append_to_each(cluster, &logs, &value));
+    }
+    for logs in logs.chunks(20) {
+        expected.extend(append_to_each(cluster, logs, &"x".repeat(32 << 10)));
+    }
+    (0..5_000).for_each(|_| cluster.step());
+    let mut reader = Reader::new("e/", LogStart::Beginning);
+    let mut found = reader.page(cluster).unwrap().0;
+    expected.extend(append_to_each(cluster, &names("e/", 301), "later"));
+    found.extend(reader.rest(cluster).unwrap());
+    assert_eq!(found, expected);
+    assert!(reader.pages < 28, "{}", reader.pages);
+}
+
 #[test]
 fn logs_that_exceed_the_memory_of_a_merge_are_read_in_several_passes() {
     let (cluster, prefix) = (&mut Cluster::start(3), "n".repeat(240));
@@ -230,7 +250,11 @@ fn delete_is_reported_after_its_marker_is_evicted_but_earlier_ones_are_not() {
         }
         (0..100).for_each(|_| cluster.step_by(100_000));
     };
+    let position = Reader::consumer(cluster, "e/", 0).read.start;
     churn(cluster, "x/");
+    // Regression: the deletes of other logs counted as a loss of an idle consumer.
+    assert_eq!(Reader::consumer(cluster, "e/", 0).positions(cluster), Ok(vec![]));
+    assert_eq!(Reader::new("e/", position).after_loss(cluster), [0_u64; 0]);
     let mut reader = Reader::new("e/", LogStart::Beginning);
     assert_eq!(reader.positions(cluster), Ok(vec![]));
     append(cluster, "x/one", &["a"]);
@@ -239,6 +263,8 @@ fn delete_is_reported_after_its_marker_is_evicted_but_earlier_ones_are_not() {
     append(cluster, "e/gone", &["a"]);
     call(cluster, write("e/gone", LogAction::Delete)).unwrap();
     churn(cluster, "y/");
+    assert!(list(cluster, KeyRange::key("e/*"))[0].consumers[0].has_missed);
+    assert_eq!(Reader::consumer(cluster, "e/", 0).after_loss(cluster), [0_u64; 0]);
     assert_eq!(reader.after_loss(cluster), [0_u64; 0]);
 }
 
@@ -259,6 +285,26 @@ fn restore_is_missed_exactly_by_the_readers_that_have_passed_its_messages() {
     let later = append(cluster, "e/a", &["e"]);
     assert_eq!(ahead.positions(cluster), Ok(vec![later]));
     assert_eq!(Reader::new("e/", LogStart::Position(later + 1)).positions(cluster), Ok(vec![]));
+}
+
+#[test]
+fn page_never_ends_between_equal_positions() {
+    let (cluster, value) = (&mut Cluster::start(3), "x".repeat(400 << 10));
+    let first = append(cluster, "e/a", &[&value]);
+    let position = append(cluster, "e/a", &[&value]);
+    let (id, _) =
+        written(cluster, LogWrite::new("e/b", [LogAction::BeginRestore { replace: true }]));
+    let batch = LogAction::RestoreBatch { id, position, time_ms: 1, batch: batch_of(&[&value]) };
+    written(
+        cluster,
+        LogWrite::new("e/b", [batch, LogAction::FinishRestore { id, deleted: 0, floor: 0 }]),
+    );
+    let mut reader = Reader::new("e/", LogStart::Beginning);
+    let mut found = reader.page(cluster).unwrap().0;
+    reader.read.token = Bytes::new();
+    reader.read.skip = true;
+    found.extend(reader.rest(cluster).unwrap());
+    assert_eq!(found.iter().map(|it| it.0).collect::<Vec<_>>(), [first, position, position]);
 }
 
 #[test]

@@ -87,7 +87,8 @@ fn malformed_batch_too_many_branches_and_numbered_puts_are_refused() {
     let malformed = Operation::LogAppend { log: "a".into(), batch: "junk".into(), last: None };
     for operations in [
         branches(17),
-        vec![branch(false, vec![malformed], vec![])],
+        vec![branch(false, vec![malformed.clone()], vec![])],
+        vec![branch(false, vec![], vec![malformed])],
         vec![Operation::log_append("a", [""; 0])],
         vec![append(), Operation::put_numbered(protocol::Lifetime::Endless, "n/", "")],
         vec![append(), Operation::put_sequential(protocol::Lifetime::Endless, "n/", "")],
@@ -114,8 +115,16 @@ fn keys_headers_and_appends_beside_other_operations_wait_for_the_upgrade() {
         vec![append(), branch(true, vec![], vec![])],
     ];
     for operations in &transactions {
-        assert_eq!(transact(cluster, operations.clone()), Err(ErrorCode::UpgradePending));
+        let mut client = Client::of(cluster, cluster.leader());
+        client
+            .submit(Request::Transaction { origin: Origin::NONE, operations: operations.clone() });
+        assert_eq!(result_of(client.next(cluster)).unwrap_err().code, ErrorCode::UpgradePending);
     }
+    let Operation::LogAppend { batch, .. } = transactions[0][0].clone() else { unreachable!() };
+    let second = [LogAction::Trim { before: 0 }, LogAction::Append { batch, last: None }];
+    let mut client = Client::of(cluster, cluster.leader());
+    client.submit(Op::Log(LogRequest::Write(LogWrite::new("a", second))));
+    assert_eq!(result_of(client.next(cluster)).unwrap_err().code, ErrorCode::UpgradePending);
     cluster.upgrade();
     for operations in transactions {
         transact(cluster, operations).unwrap();

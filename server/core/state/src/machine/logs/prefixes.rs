@@ -1,10 +1,10 @@
 //! Looks at all logs under a prefix, for their readers and consumers.
 
-use protocol::{ConsumerStatus, LogStatus};
+use protocol::{LogStatus, prefix_log_name};
 
 use super::State;
 use crate::log_format::{LogKeys, MarkerQueue, horizon_key, parse_queued};
-use crate::log_view::{LogView, PrefixReader};
+use crate::log_view::{LogView, Loss, PrefixReader};
 
 /// The lag of a prefix's consumers covers this many of the prefix's most recently appended logs.
 const LAG_LOGS_MAX: usize = 4_096;
@@ -18,6 +18,8 @@ const LAG_COUNTS_MAX: usize = 16_384;
 pub enum DeletedLog {
     /// The log with this name.
     Named(Vec<u8>),
+    /// A log with the prefix whose marker is gone.
+    Unnamed,
     /// A log whose marker has been evicted, and which may not have had the prefix.
     Forgotten,
 }
@@ -30,6 +32,11 @@ impl State {
         let Some(prefix) = log.consumed_prefix().filter(|_| !status.consumers.is_empty()) else {
             return (status, 0);
         };
+        let (deleted, revision) = log.prefix_deletes();
+        for consumer in status.consumers.iter_mut().filter(|it| it.position <= deleted) {
+            let reader = log.prefix_consumer(&consumer.name, consumer.position);
+            consumer.has_missed = revision > reader.accepted_revision;
+        }
         let lowest = status.consumers.iter().map(|it| it.position).min().unwrap_or(0);
         let (mut visited, mut counts) = (0, 0);
         for stored in self.store.logs.newest_under(prefix, LAG_SEARCH_MAX).take(LAG_LOGS_MAX) {
@@ -43,7 +50,9 @@ impl State {
             for consumer in status.consumers.iter_mut().filter(|it| it.position <= other.last()) {
                 let (lag, lag_ms) = other.lag(consumer.position, now_ms);
                 (consumer.lag, consumer.lag_ms) = (consumer.lag + lag, consumer.lag_ms.max(lag_ms));
-                consumer.has_missed |= other.loss(reader_of(log, consumer)).is_some();
+                // Only a running reader knows which restores it has seen.
+                let reader = log.prefix_consumer(&consumer.name, consumer.position);
+                consumer.has_missed |= other.loss(reader) == Some(Loss::Discarded);
                 counts += 1;
             }
         }
@@ -71,6 +80,11 @@ impl State {
                 }
             }
         }
+        if reader.is_consumer {
+            let (deleted, deleted_revision) = self.log(&prefix_log_name(prefix))?.prefix_deletes();
+            let is_missed = deleted >= reader.position && deleted_revision > revision;
+            return is_missed.then_some(DeletedLog::Unnamed);
+        }
         // A queue evicts its oldest marker, so it has evicted no later one while it has an earlier one.
         let has_only_later = |queue: MarkerQueue| {
             let [start, end] = queue.bounds();
@@ -81,9 +95,4 @@ impl State {
             && [MarkerQueue::Deleted, MarkerQueue::Missed].into_iter().any(has_only_later);
         may_be_forgotten.then_some(DeletedLog::Forgotten)
     }
-}
-
-fn reader_of(log: &LogView<'_>, consumer: &ConsumerStatus) -> PrefixReader {
-    let accepted_revision = log.consumer_revision(&consumer.name);
-    PrefixReader { position: consumer.position, accepted_revision, seen_revision: u64::MAX }
 }

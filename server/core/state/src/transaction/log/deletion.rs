@@ -9,7 +9,7 @@
 //! - A queue stays within its limit, which is part of the format.
 //! - The horizon is at least the last position of every evicted marker.
 
-use protocol::CursorKind;
+use protocol::{CursorKind, prefix_log_name};
 
 use super::{Executed, Execution};
 use crate::budget::Progress;
@@ -41,6 +41,7 @@ impl Execution<'_, '_> {
             }
             let (due_ms, head) = (view.timer_ms(), view.head_from(u64::MAX));
             let Head { deleted, deleted_ms, .. } = head;
+            let has_had_messages = view.last() > 0 && !view.is_restoring();
             self.move_timer(log, due_ms, None);
             if deleted > 0 && self.has_level_13() {
                 let (name, is_marker, is_inherited) = (log.marker_name(), true, true);
@@ -49,6 +50,9 @@ impl Execution<'_, '_> {
                     log,
                     Head { deleted, is_marker, is_inherited, deleted_ms, ..Head::default() },
                 );
+            }
+            if has_had_messages && self.has_level_13() {
+                self.record_prefix_deletes(log, deleted);
             }
             self.edit.delete(&log.head());
             let revision = self.edit.revision();
@@ -59,6 +63,23 @@ impl Execution<'_, '_> {
             self.delete_unused_root();
         }
         Ok(progress)
+    }
+
+    /// Records the last position of a deleted log for each of its prefixes that has consumers. They
+    /// then need neither its marker nor the horizon, which all names share.
+    fn record_prefix_deletes(&mut self, log: LogKeys<'_>, deleted: u64) {
+        for length in 0..=log.0.len() {
+            let name = prefix_log_name(&log.0[..length]);
+            let view = self
+                .edit
+                .keys()
+                .item(&LogKeys(&name).head())
+                .and_then(|_| self.view(LogKeys(&name)));
+            if let Some(view) = view.filter(|view| view.consumed_prefix().is_some()) {
+                let highest = deleted.max(view.prefix_deletes().0);
+                self.put_inline(&LogKeys(&name).prefix_deletes(), &highest.to_le_bytes());
+            }
+        }
     }
 
     /// Stores a marker at the end of the queue that its consumers determine, or removes it if it has
@@ -130,8 +151,10 @@ impl Execution<'_, '_> {
         let Some(marker) = self.view(log).map(|it| it.head).filter(|it| it.is_marker) else {
             return;
         };
-        if marker.deleted > log_horizon(self.edit.keys()) {
-            self.put_inline(&horizon_key(), &marker.deleted.to_le_bytes());
+        // A reader of a prefix also needs the revision of an eviction that does not raise the horizon.
+        if marker.deleted > 0 {
+            let horizon = marker.deleted.max(log_horizon(self.edit.keys()));
+            self.put_inline(&horizon_key(), &horizon.to_le_bytes());
         }
         self.remove_marker(log, marker);
     }
