@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use client::{Log, ProducerOptions};
+use client::{Log, Producer, ProducerOptions};
 use protocol::LogRetention;
 use tokio::task::JoinSet;
 
@@ -153,34 +153,34 @@ async fn send_all(run: Arc<Run>, log: Log) -> Result<u64, Error> {
 /// Sends one message at a time through the producer with this number, and returns the number of
 /// messages.
 async fn send_singly(run: Arc<Run>, number: u32) -> Result<u64, Error> {
-    let Run { options, logs, meter, taken, .. } = &*run;
-    let mut template = Template::new(options.common.message_bytes);
-    let producer = logs[number as usize % logs.len()].producer(ProducerOptions::new()).await?;
-    let mut sent = 0;
-    while let index = taken.fetch_add(1, Ordering::Relaxed)
-        && index < options.messages * u64::from(options.logs)
-    {
-        producer.send(template.message(options.first + index)).await?.await?;
-        sent += 1;
-        meter.tick(index + 1);
-    }
+    let log = &run.logs[number as usize % run.logs.len()];
+    let producer = log.producer(ProducerOptions::new()).await?;
+    let sent = write_singly(&run, Some(&producer)).await?;
     producer.close().await?;
     Ok(sent)
 }
 
 /// Appends one message at a time to the logs in turn, and returns the number of messages.
 async fn append_singly(run: Arc<Run>) -> Result<u64, Error> {
-    let Run { options, logs, meter, taken, .. } = &*run;
+    write_singly(&run, None).await
+}
+
+/// Takes the run's messages one by one, waits until each is stored, and returns their number.
+async fn write_singly(run: &Run, producer: Option<&Producer>) -> Result<u64, Error> {
+    let Run { options, logs, meter, taken, .. } = run;
     let mut template = Template::new(options.common.message_bytes);
-    let (log_count, mut appended) = (u64::from(options.logs), 0);
-    loop {
-        let index = taken.fetch_add(1, Ordering::Relaxed);
-        if index / log_count >= options.messages {
-            return Ok(appended);
+    let (log_count, mut written) = (u64::from(options.logs), 0);
+    while let index = taken.fetch_add(1, Ordering::Relaxed)
+        && index / log_count < options.messages
+    {
+        if let Some(producer) = producer {
+            producer.send(template.message(options.first + index)).await?.await?;
+        } else {
+            let log = usize::try_from(index % log_count).expect("the log count fits in usize");
+            logs[log].append([template.message(options.first + index / log_count)]).await?;
         }
-        let log = &logs[usize::try_from(index % log_count).expect("the log count fits in usize")];
-        log.append([template.message(options.first + index / log_count)]).await?;
-        appended += 1;
+        written += 1;
         meter.tick(index + 1);
     }
+    Ok(written)
 }
