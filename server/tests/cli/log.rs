@@ -9,7 +9,9 @@ use crate::support::{Node, Run, assert_line, run_with_input, words};
 mod delivery;
 mod follow;
 mod manage;
+mod metadata;
 mod pipeline;
+mod prefix;
 mod resume;
 
 /// Runs `holdfast log` with the words of `line`.
@@ -387,4 +389,16 @@ fn flags_for_lines_refuse_a_single_value() {
     for flags in ["x --from-json", "--after 0 --from-json", "x --as p --linger 1h"] {
         log(&node, &format!("append l {flags}")).expect(2, &[]);
     }
+}
+
+#[test]
+fn last_messages_are_a_start_for_readers_and_new_consumers() {
+    let (node, positions) = node_with_a_log();
+    for (count, expected) in [(0, ""), (2, "c d"), (9, "a b c d")] {
+        assert_eq!(read(&node, &format!("l --last {count}")), expected);
+    }
+    assert_eq!(read(&node, &format!("l --last 3 --before {}", positions[3])), "b c");
+    assert_eq!(read(&node, "l --last 2 --as c --limit 1"), "c");
+    assert_eq!(read(&node, "l --last 4 --as c"), "d");
+    log(&node, "read l --last 1 --from 1").expect(2, &["--last"]);
 }

@@ -195,3 +195,47 @@ fn wal_dump_shows_the_operations_of_a_transaction() {
     let then = lines.iter().map(|line| &line["operations"][0]["then"]).find(|then| then.is_array());
     assert_eq!(then.unwrap()[2]["key"], "town");
 }
+
+#[test]
+fn appends_to_several_logs_are_atomic() {
+    let node = start();
+    let paid =
+        json!({ "value_hex": "ff", "key": "17", "headers": [{ "name": "n", "value": "v" }] });
+    let operations = json!([
+        { "log_append": { "log": "a", "messages": ["opened", paid], "after": 0 } },
+        { "if": [{ "key": "city", "value": "Bonn" }],
+          "then": [{ "log_append": { "log": "b", "messages": ["then"] } }],
+          "else": [{ "log_append": { "log": "b", "messages": ["else"] } }] },
+        { "add": { "key": "count", "amount": 1 } },
+    ]);
+    let input = operations.to_string();
+    let results = txn(&node, &["-o", "json"], input.as_bytes()).expect(0, &[]).json();
+    txn(&node, &[], input.as_bytes()).expect(4, &["condition_failed"]);
+    assert_eq!(node.text(&["get", "count"]), "1\n");
+
+    let stored = node.run(&["log", "read", "--prefix", "", "-o", "json"]).json_lines();
+    let [first, last, then] = &stored[..] else { panic!("{stored:?}") };
+    let expected = json!({ "first": first["position"], "last": last["position"] });
+    assert_eq!(results["results"][0], expected);
+    assert_eq!(results["results"][1]["results"][0]["first"], then["position"]);
+    assert_eq!(then["value"], "then");
+    assert!(["value_hex", "key", "headers"].iter().all(|it| last[it] == paid[it]), "{last}");
+
+    let append = json!({ "log": "a", "messages": ["x", "y"], "after": last["position"] });
+    let input = json!({ "log_append": append }).to_string();
+    let printed = txn(&node, &[], input.as_bytes()).expect(0, &[]);
+    let stored = node.text(&["log", "read", "a", "--last", "2"]);
+    assert_eq!(printed.text(), stored.replace("\tx", "").replace("\ty", ""));
+}
+
+#[test]
+fn malformed_log_append_names_its_place() {
+    for (messages, parts) in [
+        (json!([]), [".log_append.messages: ", "at least one message"]),
+        (json!(["a", 7]), [".log_append.messages[1]: ", "a string or an object"]),
+        (json!([{ "key": "k" }]), [".log_append.messages[0]: ", "either `value` or `value_hex`"]),
+    ] {
+        let input = json!({ "log_append": { "log": "l", "messages": messages } }).to_string();
+        run_with_input(&mut holdfast(&["txn"]), input.as_bytes()).expect(2, &parts);
+    }
+}

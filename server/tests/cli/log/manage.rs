@@ -1,5 +1,6 @@
 //! Tests of what the commands that list, limit and delete logs report and refuse.
 
+use kit::wait;
 use serde_json::json;
 
 use super::{append_lines, log, node_with_a_log, positions, read, status};
@@ -87,4 +88,19 @@ fn delete_refuses_while_a_consumer_has_unread_messages() {
     log(&node, "read l --as billing").expect(1, &["messages_missed"]);
     assert_eq!(read(&node, "l --as billing --skip-missed"), "e");
     log(&node, "delete l").expect(0, &[]);
+}
+
+#[test]
+fn list_shows_the_age_of_the_oldest_unread_message() {
+    let (node, _) = node_with_a_log();
+    read(&node, "l --as current");
+    read(&node, "l --as stopped --limit 1");
+    wait::until("the lag has an age", || {
+        status(&node)["consumers"][1]["lag_ms"].as_u64() > Some(0)
+    });
+    assert_eq!(status(&node)["consumers"][0]["lag_ms"], 0);
+    let listed = log(&node, "list");
+    assert_line(listed.text(), &["LAG", "AGE"]);
+    assert_line(listed.text(), &["current", " - "]);
+    assert_line(listed.text(), &["stopped", "s  "]);
 }

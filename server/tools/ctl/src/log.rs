@@ -8,7 +8,7 @@ mod delete;
 mod discard;
 mod follow;
 mod forget;
-mod json;
+pub(crate) mod json;
 mod list;
 mod move_consumer;
 mod producing;
@@ -31,6 +31,7 @@ Examples:
   holdfast log append app --follow app.log --as web-1    ship a file across its rotations
   holdfast log read orders --follow --as billing         resume at the consumer's position
   holdfast log read jobs --follow --as worker -- ./work  run a command for each message
+  holdfast log read --prefix account- --follow           follow many logs in commit order
   holdfast log retain orders --age 7d --bytes 1GiB
   holdfast log list                                      show sizes and consumer lag";
 

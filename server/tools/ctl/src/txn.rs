@@ -61,14 +61,20 @@ counter(\"stock\") > \"10\" in the first format.
 
 A `put_numbered` writes a key that consists of a prefix and a rising number of 20 digits: \
 {\"put_numbered\": {\"prefix\": \"orders/\", \"value\": \"paid\"}}. A transaction with a \
-`put_numbered` may have a `require`, but no `if` or `put_sequential`. It does not append to a log; \
-`holdfast log append` does.
+`put_numbered` may have a `require`, but no `if` or `put_sequential`.
+
+A `log_append` appends messages to a log, and prints their positions: \
+{\"log_append\": {\"log\": \"orders\", \"messages\": [\"paid\"], \"after\": 17}}. A message is a \
+string, or an object as `holdfast log read -o json` prints it. The optional `after` aborts the \
+transaction unless it is the log's last position. A transaction with a `log_append` has at most 16 \
+`if`s, and no `put_numbered` or `put_sequential`.
 
 All gets together return at most 1 MiB. If a get without a limit does not fit, the exit code is 1, \
 and nothing is changed.
 
 The exit code is 4 in two cases: a condition of a top-level `if` was false, so its else branch \
-ran (FAILURE, which is not an error); or a `require` was false, so nothing was changed.";
+ran (FAILURE, which is not an error); or a `require` or an `after` was false, so nothing was \
+changed.";
 
 const AFTER_HELP: &str = "\
 Examples:

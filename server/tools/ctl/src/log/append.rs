@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{AppendOptions, Producer, ProducerOptions, Receipt, Resumption};
+use client::{AppendOptions, NewMessage, Producer, ProducerOptions, Receipt, Resumption};
 use protocol::Certainty;
 use serde_json::json;
 use support::text::counted;
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::follow::{self, FollowArgs};
 use super::json;
-use super::producing::{LineArgs, failure_of, message_of};
+use super::producing::{MessageArgs, failure_of, value_of};
 use super::target::{LogArgs, find_producer, name_arg};
 use crate::connect::{block_on, duration_arg, position_arg};
 use crate::lines::{self, Limit, Line, Lines};
@@ -39,7 +39,8 @@ const PRINTED_AT_ONCE: usize = 4_096;
 const LONG_ABOUT: &str = "\
 Appends a message to a log, and prints its position. The log is created if needed. The command \
 retries through a failover, and never appends a message twice. Without VALUE, or if VALUE is `-`, \
-the message is read from stdin.
+the message is read from stdin. --message-key and --header add a key and headers, which \
+`holdfast log read -o json` prints.
 
 With --lines, each line of stdin is a message, and its position is printed once it is stored. CRLF \
 and a byte order mark are removed, and UTF-16 is converted to UTF-8. The command waits for \
@@ -62,6 +63,7 @@ given. A file that replaces FILE is new, and is appended from its beginning.";
 const AFTER_HELP: &str = "\
 Examples:
   holdfast log append orders 'order 17 was paid'
+  holdfast log append orders paid --message-key 17 --header source=shop
   holdfast log append reports < report.json                     read the message from stdin
   holdfast log append orders --lines --as import < orders.txt   resume an interrupted import
   holdfast log append app --follow app.log --as web-1           ship a file across its rotations
@@ -84,7 +86,7 @@ pub(super) struct Args {
     /// The input is complete, so store its last line even if that has no ending
     #[arg(long, requires = "lines")]
     complete: bool,
-    /// Each line is an object with `value` or `value_hex`, as `log read -o json` prints it
+    /// Each line is an object with a value and optionally a key and headers, as `log read -o json` prints it
     #[arg(long, requires = "lines", conflicts_with_all = ["oversized", "follow", "value", "after"])]
     from_json: bool,
     /// Wait this long for further lines before sending a batch [default: no wait]
@@ -92,7 +94,7 @@ pub(super) struct Args {
     #[arg(requires = "lines", conflicts_with_all = ["follow", "value", "after"])]
     linger: Option<Duration>,
     #[command(flatten)]
-    line: LineArgs,
+    message: MessageArgs,
     /// Append only if this is the log's last position; 0 requires that it never had a message
     #[arg(long, value_name = "POSITION", value_parser = position_arg)]
     #[arg(conflicts_with_all = ["lines", "producer"])]
@@ -106,27 +108,27 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     if let (Some(files), Some(name)) = (args.follow.files(), &args.producer) {
-        return block_on(follow::run(&args.follow, files, &args.line, &args.target, name));
+        return block_on(follow::run(&args.follow, files, &args.message, &args.target, name));
     }
     if args.lines {
         return block_on(append_lines(args));
     }
-    let value = value_or_stdin(args.value.clone())?;
-    let (position, mut line) = (block_on(append_value(args, value))?, Vec::new());
+    let message = args.message.message(value_or_stdin(args.value.clone())?);
+    let (position, mut line) = (block_on(append_message(args, message))?, Vec::new());
     push_position(&mut line, position, args.target.output.format);
     Output::stdout().write(&line)?;
     Ok(Exit::Done)
 }
 
-async fn append_value(args: &Args, value: Bytes) -> Result<u64, Failure> {
+async fn append_message(args: &Args, message: NewMessage) -> Result<u64, Failure> {
     if args.producer.is_some() {
         let producer = open_producer(args).await?;
-        return producer.send(value).await?.await.map_err(failure_of);
+        return producer.send(message).await?.await.map_err(failure_of);
     }
     let mut session = WriteSession::new(&args.target.connect, "holdfast log append")?;
     let log = session.get().await?.log(&args.target.name);
     let options = args.after.into_iter().fold(AppendOptions::new(), AppendOptions::after);
-    let positions = log.append_with([value], options).await;
+    let positions = log.append_with([message], options).await;
     session.close().await;
     let error = match positions {
         Ok(positions) => return Ok(positions.start),
@@ -168,7 +170,7 @@ async fn append_lines(args: &Args) -> Result<Exit, Failure> {
         producer = open_producer(args) => producer,
     };
     let producer = producer.map_err(unsent)?;
-    let mut limit = args.line.limit(&producer);
+    let mut limit = args.message.limit(&producer);
     if args.from_json {
         limit = Limit { bytes_max: json::line_bytes_max(limit.bytes_max), hint: None, ..limit };
     }
@@ -260,8 +262,8 @@ impl LineStream<'_> {
                 && let Some(line) = batch.next()
             {
                 number += 1;
-                if let Some(message) = message_of(line, self.limit, None::<fn() -> String>) {
-                    resumption.skip(&self.decode(message, number)?);
+                if let Some(value) = value_of(line, self.limit, None::<fn() -> String>) {
+                    resumption.skip(&self.decode(value, number)?);
                 }
             }
             if let Some(resumption) = resumption.take_if(|it| is_end || it.is_complete()) {
@@ -299,8 +301,8 @@ impl LineStream<'_> {
             let message = format!("{difference} the {stored} that producer `{name}` has stored");
             return Err(Failure::failed(message).hint(
                 "for another input, pass another name to --as, or remove the producer with \
-                 `holdfast log forget`; for a file that is rotated, use --follow; --oversized must \
-                 be the same as before",
+                 `holdfast log forget`; for a file that is rotated, use --follow; --oversized, \
+                 --message-key and --header must be the same as before",
             ));
         }
         if count > 0 {
@@ -321,20 +323,20 @@ impl LineStream<'_> {
     }
 
     /// Returns the message for a new line, or `None` if the line is skipped.
-    fn message(&self, line: Line, number: u64) -> Result<Option<Bytes>, Failure> {
+    fn message(&self, line: Line, number: u64) -> Result<Option<NewMessage>, Failure> {
         if !line.has_ending && self.args.producer.is_some() && !self.args.complete {
             let message = format!("line {number} has no line ending, so it may be incomplete");
             return Err(Failure::failed(message).hint(
                 "run the command again when the line is complete, or pass --complete if it is",
             ));
         }
-        let message = message_of(line, self.limit, Some(|| format!("line {number}")));
-        message.map(|message| self.decode(message, number)).transpose()
+        let value = value_of(line, self.limit, Some(|| format!("line {number}")));
+        value.map(|value| self.decode(value, number)).transpose()
     }
 
-    fn decode(&self, line: Bytes, number: u64) -> Result<Bytes, Failure> {
+    fn decode(&self, line: Bytes, number: u64) -> Result<NewMessage, Failure> {
         if !self.args.from_json {
-            return Ok(line);
+            return Ok(self.args.message.message(line));
         }
         json::parse(&line)
             .map_err(|why| Failure::failed(format!("line {number} is not a message: {why}")))

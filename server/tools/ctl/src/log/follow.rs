@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use self::bookmark::{Bookmark, Start};
 use self::files::{Files, Pattern};
 use self::follower::Follower;
-use super::producing::{LineArgs, failure_of, message_of};
+use super::producing::{MessageArgs, failure_of, value_of};
 use super::target::{LogArgs, find_producer};
 use crate::events::wait_if_unavailable;
 use crate::outcome::{Exit, Failure};
@@ -65,7 +65,7 @@ impl FollowArgs {
 pub(super) async fn run(
     args: &FollowArgs,
     files: Files,
-    lines: &LineArgs,
+    messages: &MessageArgs,
     target: &LogArgs,
     name: &str,
 ) -> Result<Exit, Failure> {
@@ -80,7 +80,7 @@ pub(super) async fn run(
     let result = tokio::select! {
         signal = signals.next() => Ok(exit_of(signal.as_raw())),
         Err(failure) = hold_new_files(&follower) => Err(failure),
-        Err(failure) = ship(&follower, &producer, lines) => Err(failure),
+        Err(failure) = ship(&follower, &producer, messages) => Err(failure),
     };
     // The next run sends the lines again if this wait is too short.
     let limit = if result.is_ok() { CLEANUP_TIMEOUT } else { target.connect.timeout_max() };
@@ -150,7 +150,7 @@ async fn hold_new_files(follower: &RefCell<Follower>) -> Result<Infallible, Fail
 async fn ship(
     follower: &RefCell<Follower>,
     producer: &Producer,
-    args: &LineArgs,
+    args: &MessageArgs,
 ) -> Result<Infallible, Failure> {
     let (clock, limit) = (Clock::start(), args.limit(producer));
     loop {
@@ -164,8 +164,8 @@ async fn ship(
         warn_if_slow(async {
             for (line, bookmark) in lines {
                 let name = || format!("a line of {}", follower.borrow().name());
-                if let Some(message) = message_of(line, limit, Some(name)) {
-                    producer.send_from(message, &bookmark.encode()).await?;
+                if let Some(value) = value_of(line, limit, Some(name)) {
+                    producer.send_from(args.message(value), &bookmark.encode()).await?;
                 }
             }
             Ok(())

@@ -6,9 +6,10 @@ use client::{Client, ProducerStatus};
 use protocol::{ConsumerStatus, ErrorCode, KeyRange, LogStatus};
 use serde_json::{Value, json};
 use state::log_name_id;
+use support::json::log_json;
 use support::units::format_bytes;
 
-use super::retention::{limit_texts, retention_json};
+use super::retention::{format_age, limit_texts};
 use crate::connect::{ConnectArgs, bytes_of, escaped, word_parser};
 use crate::outcome::{Exit, Failure};
 use crate::output::{ListFormat, ListOutputArgs, Output, notice};
@@ -17,9 +18,10 @@ use crate::table::Table;
 const LONG_ABOUT: &str = "\
 Lists each log with its first retained position, its last position, the number and size of its \
 messages, and its retention limits. A second table has each consumer's position and lag, which is \
-the number of retained messages that it has not read. MISSED shows whether messages were \
-discarded before the consumer had read them. A third table has the number of messages that each \
-named producer has stored.
+the number of retained messages that it has not read. AGE is the age of the oldest of these \
+messages. MISSED shows whether messages were discarded before the consumer had read them. The \
+consumers of a prefix P are listed under the empty log `P*`. A third table has the number of \
+messages that each named producer has stored.
 
 The JSON output also has the ID that stands \
 for each name in the metrics of a cluster with authentication.
@@ -32,7 +34,7 @@ Examples:
   holdfast log list --prefix tenant-a/ -o json";
 
 const LOG_HEADINGS: [&str; 6] = ["NAME", "FIRST", "LAST", "MESSAGES", "SIZE", "RETENTION"];
-const CONSUMER_HEADINGS: [&str; 5] = ["LOG", "CONSUMER", "POSITION", "LAG", "MISSED"];
+const CONSUMER_HEADINGS: [&str; 6] = ["LOG", "CONSUMER", "POSITION", "LAG", "AGE", "MISSED"];
 const PRODUCER_HEADINGS: [&str; 3] = ["LOG", "PRODUCER", "MESSAGES"];
 
 /// List the logs with their sizes, consumers and producers
@@ -58,7 +60,7 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     }
     let with_producers = || logs.iter().zip(&producers);
     if args.output.format == ListFormat::Json {
-        let logs = with_producers().map(|(log, producers)| log_json(log, producers.as_deref()));
+        let logs = with_producers().map(|(log, producers)| listed_json(log, producers.as_deref()));
         Output::stdout().json(&json!({ "logs": logs.collect::<Value>() }))?;
         return Ok(Exit::Done);
     }
@@ -114,36 +116,26 @@ fn log_row(log: &LogStatus) -> Vec<String> {
 }
 
 fn consumer_rows(log: &LogStatus) -> impl Iterator<Item = Vec<String>> {
-    log.consumers.iter().map(|ConsumerStatus { name, position, lag, has_missed }| {
+    log.consumers.iter().map(|ConsumerStatus { name, position, lag, lag_ms, has_missed }| {
         let missed = if *has_missed { "yes" } else { "no" }.to_owned();
-        vec![escaped(&log.name), escaped(name), position.to_string(), lag.to_string(), missed]
+        let age = if *lag == 0 {
+            "-".to_owned()
+        } else {
+            format_age(lag_ms.div_ceil(1_000).max(1).saturating_mul(1_000))
+        };
+        vec![escaped(&log.name), escaped(name), position.to_string(), lag.to_string(), age, missed]
     })
 }
 
 /// Names are always UTF-8, so they need no `_hex` form.
-fn log_json(log: &LogStatus, producers: Option<&[ProducerStatus]>) -> Value {
+fn listed_json(log: &LogStatus, producers: Option<&[ProducerStatus]>) -> Value {
     let producer = |it: &ProducerStatus| json!({ "name": String::from_utf8_lossy(&it.name), "messages": it.count });
-    json!({
-        "name": String::from_utf8_lossy(&log.name),
-        "id": log_name_id(&log.name),
-        "first": log.first,
-        "last": log.last,
-        "messages": log.messages,
-        "bytes": log.bytes,
-        "retention": retention_json(log.retention),
-        "restoring": log.is_restoring,
-        "producers": log.producers,
-        "named_producers": producers.map(|it| it.iter().map(producer).collect::<Value>()),
-        "consumers": log.consumers.iter().map(consumer_json).collect::<Value>(),
-    })
-}
-
-fn consumer_json(consumer: &ConsumerStatus) -> Value {
-    json!({
-        "name": String::from_utf8_lossy(&consumer.name),
-        "id": log_name_id(&consumer.name),
-        "position": consumer.position,
-        "lag": consumer.lag,
-        "missed": consumer.has_missed,
-    })
+    let mut object = log_json(log);
+    object["id"] = log_name_id(&log.name).into();
+    for (index, consumer) in log.consumers.iter().enumerate() {
+        object["consumers"][index]["id"] = log_name_id(&consumer.name).into();
+    }
+    object["named_producers"] =
+        producers.map_or(Value::Null, |it| it.iter().map(producer).collect());
+    object
 }

@@ -1,19 +1,19 @@
-//! `holdfast log read`: prints the messages of a log, optionally as a consumer.
+//! `holdfast log read`: prints the messages of a log or a prefix, optionally as a consumer.
 
 use std::io::Write;
 
-use client::{Consumer, Error, LogReader, Message};
-use protocol::{ErrorCode, LogStart};
+use client::{Client, Consumer, Error, LogEnd, LogReader, Message};
+use protocol::{ErrorCode, LogStart, LogStatus, prefix_log_name};
 use support::clock::Clock;
 
 use super::json;
-use super::target::{LogArgs, has_consumer, name_arg, start_arg};
-use crate::connect::position_arg;
+use super::target::{has_consumer, name_arg, not_found, prefix_arg, start_arg};
+use crate::connect::{ConnectArgs, position_arg};
 use crate::date::parse_time;
 use crate::delivery::{self, DeliveryArgs, Page, Source};
 use crate::events::wait_if_unavailable;
 use crate::outcome::{Exit, Failure};
-use crate::output::{Escaping, Format, notice};
+use crate::output::{Escaping, Format, OutputArgs, notice};
 
 /// The limits of one page of output.
 const PAGE_MESSAGES_MAX: usize = 10_000;
@@ -21,7 +21,12 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 
 const LONG_ABOUT: &str = "\
 Prints the messages of a log in order, one per line: the position, a tab and the value. A value with \
-a line break is escaped, as are all control characters on a terminal. `-o json` carries any bytes.
+a line break is escaped, as are all control characters on a terminal. `-o json` carries any bytes, \
+and also has the key and the headers.
+
+With --prefix, the command reads all logs whose names start with P, in commit order, and each line \
+has the log's name between the position and the value. `holdfast log list`, `move` and `forget` \
+know the consumers of a prefix under the name `P*`.
 
 Without --follow, the command stops after the last message that the log had at the start, and the \
 exit code is 3 if the log does not exist. With --follow, it waits for new messages, also through \
@@ -31,22 +36,33 @@ If unread messages were trimmed, or their log was deleted or restored, the comma
 `messages_missed` (exit code 1). --skip-missed prints a warning instead.
 
 With --as, the cluster stores the consumer's position, and the next read with that name continues \
-there. --from and --since apply only to a new consumer; `holdfast log move` moves an existing one. \
-A second command with the same name makes the first one fail with `fenced` (exit code 4).";
+there. --from, --since and --last apply only to a new consumer; `holdfast log move` moves an \
+existing one. A second command with the same name makes the first one fail with `fenced` \
+(exit code 4).";
 
 const AFTER_HELP: &str = "\
 Examples:
   holdfast log read orders                          print all retained messages
   holdfast log read orders --from end --follow      print only new messages
+  holdfast log read orders --last 10                print the ten newest messages
   holdfast log read orders --since '1h ago' --until '15m ago' -o json
   holdfast log read orders --as billing --limit 10  take the consumer's next ten messages
-  holdfast log read jobs --as worker -f -- ./work   run a command for each message";
+  holdfast log read jobs --as worker -f -- ./work   run a command for each message
+  holdfast log read --prefix account- --follow      follow many logs with one position";
 
-/// Print the messages of a log
+/// Print the messages of a log, or of all logs under a prefix
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("command", |command| command.index(2)))]
 #[command(long_about = [LONG_ABOUT, delivery::HELP].join("\n\n"), after_help = AFTER_HELP)]
 pub(super) struct Args {
+    /// The name of the log
+    #[arg(value_name = "NAME", value_parser = name_arg, index = 1)]
+    #[arg(required_unless_present = "prefix")]
+    name: Option<String>,
+    /// Read all logs whose names have the prefix P, which may be empty
+    #[arg(long, value_name = "P", value_parser = prefix_arg)]
+    #[arg(conflicts_with_all = ["name", "since", "last"])]
+    prefix: Option<String>,
     /// Start at this position, or at the `beginning` or `end`, unless the consumer has a position
     /// [default: beginning]
     #[arg(long, value_name = "POSITION", value_parser = start_arg)]
@@ -55,6 +71,9 @@ pub(super) struct Args {
     /// position
     #[arg(long, value_name = "TIME", value_parser = time_arg, conflicts_with = "from")]
     since: Option<u64>,
+    /// Start with the last N messages, unless the consumer has a position
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "since"])]
+    last: Option<u64>,
     /// Stop before this position
     #[arg(long, value_name = "POSITION", value_parser = position_arg, conflicts_with = "follow")]
     before: Option<u64>,
@@ -74,7 +93,9 @@ pub(super) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     #[command(flatten)]
-    target: LogArgs,
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     delivery: DeliveryArgs,
 }
@@ -83,12 +104,10 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     args.delivery.run(Reading::open(args).await?, args.limit).await
 }
 
-/// A log as a source of lines.
+/// A log or a prefix as a source of lines.
 struct Reading<'a> {
     args: &'a Args,
     reader: Reader,
-    /// The highest position to print.
-    last: u64,
     /// Whether messages were skipped since the last page. The next page then does not wait, so that
     /// the consumer of a quiet log commits the skip.
     has_skipped: bool,
@@ -99,39 +118,69 @@ enum Reader {
     Named { consumer: Box<Consumer>, committed: u64 },
 }
 
+impl Args {
+    /// Returns the requested start, given the status of the log that stores the consumer.
+    fn start(&self, status: Option<&LogStatus>) -> LogStart {
+        let mut start =
+            self.since.map(LogStart::Time).or(self.last.map(LogStart::Last)).or(self.from);
+        if let Some(name) = &self.consumer
+            && start.take_if(|_| status.is_some_and(|it| has_consumer(it, name))).is_some()
+        {
+            notice(&format!(
+                "consumer `{name}` resumes at its position; --from, --since and --last apply only \
+                 to a new consumer"
+            ));
+        }
+        start.unwrap_or(LogStart::Beginning)
+    }
+}
+
+/// Returns the reader of a log, and the position after the log's last message.
+async fn open_log(args: &Args, client: &Client, name: &str) -> Result<(Reader, u64), Failure> {
+    let log = client.log(name);
+    let status = log.status().await?;
+    if status.is_none() {
+        if !args.follow {
+            return Err(not_found(name));
+        }
+        notice(&format!("log `{name}` does not exist yet; waiting"));
+    }
+    let start = args.start(status.as_ref());
+    let reader = match &args.consumer {
+        Some(consumer) => Reader::named(log.consumer_from(consumer, start).await?),
+        None => Reader::unnamed(log.reader(start)),
+    };
+    Ok((reader, status.map_or(0, |it| it.last.saturating_add(1))))
+}
+
+/// Returns the reader of a prefix, and a position after the last message of its logs.
+async fn open_prefix(args: &Args, client: &Client, prefix: &str) -> Result<(Reader, u64), Failure> {
+    let logs = client.log_prefix(prefix);
+    let end = logs.open_reader(LogStart::End).await?.position();
+    let reader = if let Some(consumer) = &args.consumer {
+        let status = client.log(prefix_log_name(prefix.as_bytes())).status().await?;
+        Reader::named(logs.consumer_from(consumer, args.start(status.as_ref())).await?)
+    } else {
+        Reader::unnamed(logs.reader(args.start(None)))
+    };
+    Ok((reader, end))
+}
+
 impl Reading<'_> {
     async fn open(args: &Args) -> Result<Reading<'_>, Failure> {
-        let log = args.target.log()?;
-        let status = log.status().await?;
-        let last = match &status {
-            Some(status) if !args.follow => {
-                args.before.map_or(status.last, |it| status.last.min(it.saturating_sub(1)))
-            }
-            None if !args.follow => return Err(args.target.not_found()),
-            Some(_) => u64::MAX,
-            None => {
-                notice(&format!("log `{}` does not exist yet; waiting", args.target.name));
-                u64::MAX
-            }
+        let client = args.connect.cluster()?.client;
+        let (mut reader, end) = match (&args.name, &args.prefix) {
+            (Some(name), _) => open_log(args, &client, name).await?,
+            (None, Some(prefix)) => open_prefix(args, &client, prefix).await?,
+            (None, None) => unreachable!("clap requires a name or a prefix"),
         };
-        let mut start = args.since.map(LogStart::Time).or(args.from);
-        let reader = if let Some(name) = &args.consumer {
-            if start.take_if(|_| status.is_some_and(|it| has_consumer(&it, name))).is_some() {
-                notice(&format!(
-                    "consumer `{name}` resumes at its position; --from and --since apply only to a \
-                     new consumer"
-                ));
-            }
-            let mut consumer =
-                log.consumer_from(name, start.unwrap_or(LogStart::Beginning)).await?;
-            consumer.set_limits(PAGE_MESSAGES_MAX, PAGE_BYTES_MAX);
-            Reader::Named { committed: consumer.position(), consumer: Box::new(consumer) }
-        } else {
-            let mut reader = log.reader(start.unwrap_or(LogStart::Beginning));
-            reader.set_limits(PAGE_MESSAGES_MAX, PAGE_BYTES_MAX);
-            Reader::Unnamed(Box::new(reader))
-        };
-        Ok(Reading { args, reader, last, has_skipped: false })
+        if !args.follow {
+            reader.stop_before(LogEnd::Position(args.before.map_or(end, |it| it.min(end))));
+        }
+        if let Some(time_ms) = args.until {
+            reader.stop_before(LogEnd::Time(time_ms));
+        }
+        Ok(Reading { args, reader, has_skipped: false })
     }
 
     /// Returns the next messages. Without `--follow`, returns none at the end of the log.
@@ -170,13 +219,9 @@ impl Source for Reading<'_> {
         let messages = self.next_messages().await?;
         let after =
             |count: usize| messages.get(count).map_or(self.reader.position(), |it| it.position);
-        let is_early = |it: &Message| self.args.until.is_none_or(|until| it.time_ms < until);
-        let count = messages.partition_point(|it| it.position <= self.last && is_early(it));
-        let is_last = !self.args.follow
-            && messages.last().is_none_or(|it| it.position >= self.last || !is_early(it));
-        let mut page = Page::new(after(count), is_last);
-        let (format, escaping) = (self.args.target.output.format, self.args.delivery.escaping());
-        for (index, message) in messages[..count].iter().enumerate() {
+        let mut page = Page::new(self.reader.position(), !self.args.follow && messages.is_empty());
+        let (format, escaping) = (self.args.output.format, self.args.delivery.escaping());
+        for (index, message) in messages.iter().enumerate() {
             page.push(message.position, after(index + 1), |text| {
                 render(text, message, format, escaping);
             });
@@ -196,6 +241,23 @@ impl Source for Reading<'_> {
 }
 
 impl Reader {
+    fn unnamed(mut reader: LogReader) -> Reader {
+        reader.set_limits(PAGE_MESSAGES_MAX, PAGE_BYTES_MAX);
+        Reader::Unnamed(Box::new(reader))
+    }
+
+    fn named(mut consumer: Consumer) -> Reader {
+        consumer.set_limits(PAGE_MESSAGES_MAX, PAGE_BYTES_MAX);
+        Reader::Named { committed: consumer.position(), consumer: Box::new(consumer) }
+    }
+
+    fn stop_before(&mut self, end: LogEnd) {
+        match self {
+            Reader::Unnamed(reader) => reader.stop_before(end),
+            Reader::Named { consumer, .. } => consumer.stop_before(end),
+        }
+    }
+
     async fn next(&mut self, waits: bool) -> Result<Vec<Message>, Error> {
         match self {
             Reader::Unnamed(reader) if waits => reader.next().await,
@@ -253,6 +315,10 @@ fn render(text: &mut Vec<u8>, message: &Message, format: Format, escaping: Escap
     match format {
         Format::Plain => {
             write!(text, "{}\t", message.position).expect("writing to memory succeeds");
+            if let Some(log) = message.log() {
+                text.extend_from_slice(&escaping.field(log));
+                text.push(b'\t');
+            }
             text.extend_from_slice(&escaping.field(&message.value));
         }
         Format::Json => json::write(text, message, escaping),

@@ -2,10 +2,11 @@
 
 use client::RetentionChange;
 use protocol::LogRetention;
+use support::json::retention_json;
 use support::units::{parse_bytes, parse_duration};
 
 use super::discard::Discard;
-use super::retention::{limit_texts, retention_json};
+use super::retention::limit_texts;
 use super::target::LogArgs;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output};

@@ -1,7 +1,6 @@
 //! Formats the retention limits of a log.
 
 use protocol::LogRetention;
-use serde_json::{Value, json};
 use support::units::format_bytes;
 
 const UNITS_MS: [(&str, u64); 5] =
@@ -13,14 +12,8 @@ pub(super) fn limit_texts(retention: LogRetention) -> [Option<String>; 2] {
     [(age_ms > 0).then(|| format_age(age_ms)), (bytes > 0).then(|| format_bytes(bytes))]
 }
 
-/// Returns the limits as an object, in which a missing limit is null.
-pub(super) fn retention_json(retention: LogRetention) -> Value {
-    let limit = |limit: u64| (limit > 0).then_some(limit);
-    json!({ "age_ms": limit(retention.age_ms), "bytes": limit(retention.bytes) })
-}
-
 /// Formats a duration exactly, as in `1d12h`.
-fn format_age(mut ms: u64) -> String {
+pub(super) fn format_age(mut ms: u64) -> String {
     let mut parts = Vec::new();
     for (unit, unit_ms) in UNITS_MS {
         if ms >= unit_ms {

@@ -1,7 +1,9 @@
 //! The arguments and checks that the commands for one log share.
 
 use client::Log;
-use protocol::{LOG_NAME_BYTES_MAX, LogStart, LogStatus, ProducerStatus, is_log_name};
+use protocol::{
+    LOG_NAME_BYTES_MAX, LogStart, LogStatus, ProducerStatus, is_log_name, prefix_log_name,
+};
 use serde_json::Value;
 
 use crate::connect::{ConnectArgs, non_empty_arg, position_arg};
@@ -29,13 +31,8 @@ impl LogArgs {
     /// Returns the log with its status, or fails if it does not exist.
     pub(super) async fn existing(&self) -> Result<(Log, LogStatus), Failure> {
         let log = self.log()?;
-        let status = log.status().await?.ok_or_else(|| self.not_found())?;
+        let status = log.status().await?.ok_or_else(|| not_found(&self.name))?;
         Ok((log, status))
-    }
-
-    pub(super) fn not_found(&self) -> Failure {
-        Failure::new(Exit::NotFound, format!("log `{}` does not exist", self.name))
-            .hint("`holdfast log list` shows the logs")
     }
 
     /// Reports a change. Plain output has nothing to add to the exit code.
@@ -46,6 +43,11 @@ impl LogArgs {
         }
         Ok(Exit::Done)
     }
+}
+
+pub(super) fn not_found(name: &str) -> Failure {
+    Failure::new(Exit::NotFound, format!("log `{name}` does not exist"))
+        .hint("`holdfast log list` shows the logs")
 }
 
 /// Looks up a named producer without fencing it.
@@ -67,6 +69,16 @@ pub(super) fn name_arg(text: &str) -> Result<String, String> {
         Ok(name)
     } else {
         Err(format!("a name has at most {LOG_NAME_BYTES_MAX} bytes, and no control characters"))
+    }
+}
+
+/// Parses a prefix of the names of logs, for clap. It may be empty.
+pub(super) fn prefix_arg(text: &str) -> Result<String, String> {
+    if is_log_name(&prefix_log_name(text.as_bytes())) {
+        Ok(text.to_owned())
+    } else {
+        let bytes_max = LOG_NAME_BYTES_MAX - 1;
+        Err(format!("a prefix has at most {bytes_max} bytes, and no control characters"))
     }
 }
 

@@ -4,10 +4,13 @@
 //! give their location as a `jq` path.
 
 use bytes::Bytes;
-use protocol::{Condition, Filter, KeyRange, Lifetime, Operation, Order, Property, Relation, Scan};
+use protocol::{
+    Condition, Filter, KeyRange, Lifetime, NewMessage, Operation, Order, Property, Relation, Scan,
+};
 
 use self::input::{Fields, JsonValue};
 use super::super::outcome::Failure;
+use crate::log::json::from_object;
 
 mod input;
 mod unique;
@@ -70,9 +73,13 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
         Operation::PutSequential { prefix, value, life }
     } else if let Some(advance) = fields.take("advance") {
         self::advance(&advance)?
+    } else if let Some(append) = fields.take("log_append") {
+        log_append(&append)?
     } else if input.value.get("append").is_some() {
         let failure = input.expected("`put_numbered`, which has replaced `append`");
-        return Err(failure.hint("it writes a key; `holdfast log append` appends to a log"));
+        return Err(
+            failure.hint("it writes a key; `log_append` and `holdfast log append` append to a log")
+        );
     } else {
         return Err(fields.missing_field_error());
     };
@@ -121,6 +128,32 @@ fn advance(input: &JsonValue<'_>) -> Result<Operation> {
     let token = fields.required_field("token")?;
     fields.end()?;
     Ok(Operation::Advance { key, token: token.number()? })
+}
+
+fn log_append(input: &JsonValue<'_>) -> Result<Operation> {
+    let mut fields = input.fields()?;
+    let log = fields.take_key("log")?.ok_or_else(|| fields.missing_field_error())?;
+    let listed = fields.required_field("messages")?;
+    let after = fields.take("after");
+    fields.end()?;
+    let messages = list(&listed, message)?;
+    if messages.is_empty() {
+        return Err(listed.expected("at least one message"));
+    }
+    Ok(match after {
+        Some(last) => Operation::log_append_after(log, last.number()?, messages),
+        None => Operation::log_append(log, messages),
+    })
+}
+
+fn message(input: &JsonValue<'_>) -> Result<NewMessage> {
+    if let Some(value) = input.value.as_str() {
+        return Ok(NewMessage::new(value.to_owned()));
+    }
+    if !input.value.is_object() {
+        return Err(input.expected("a string or an object"));
+    }
+    from_object(input.value).map_err(|why| input.expected(&format!("a message ({why})")))
 }
 
 fn add(input: &JsonValue<'_>) -> Result<Operation> {
@@ -295,7 +328,7 @@ mod tests {
             (
                 "[{}]",
                 ".[0]: found `{}`",
-                "`if`, `require`, `put`, `get`, `del`, `add`, `put_numbered`, `put_sequential` or `advance`",
+                "`if`, `require`, `put`, `get`, `del`, `add`, `put_numbered`, `put_sequential`, `advance` or `log_append`",
             ),
             ("[{\"set\": 1}]", ".[0]: found `{\"set\":1}`", "`put`"),
             (r#"{"put": {"key": "k"}}"#, r#".put: found `{"key":"k"}`"#, "`value`"),

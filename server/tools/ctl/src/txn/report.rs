@@ -94,6 +94,9 @@ fn render(
                 format!("deleted {count}\n").into()
             }
             (Operation::Add { .. }, OperationResult::Added(number)) => format!("{number}\n").into(),
+            (Operation::LogAppend { .. }, OperationResult::Appended { first, last }) => {
+                (*first..=*last).flat_map(|position| format!("{position}\n").into_bytes()).collect()
+            }
             (_, result) => return Err(unexpected(result)),
         };
         parts.push(part);
@@ -126,6 +129,9 @@ fn objects(operations: &[Operation], results: &[OperationResult]) -> Result<Valu
         }
         (Operation::Delete(_), OperationResult::Deleted(count)) => Ok(json!({ "deleted": count })),
         (Operation::Add { .. }, OperationResult::Added(number)) => Ok(json!({ "number": number })),
+        (Operation::LogAppend { .. }, OperationResult::Appended { first, last }) => {
+            Ok(json!({ "first": first, "last": last }))
+        }
         (_, result) => Err(unexpected(result)),
     };
     operations.iter().zip(results).map(object).collect()
