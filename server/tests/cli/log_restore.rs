@@ -1,12 +1,15 @@
 //! Tests of logs in backups, archives, restores, exports and imports.
 
-use client::{Client, ClientOptions, Commit, KeyRange, Message, ProducerOptions};
+use client::{
+    Client, ClientOptions, Commit, KeyRange, Message, NewMessage, Operation, ProducerOptions,
+};
 use protocol::{BatchBuilder, ErrorCode, LogAction, LogRetention, LogStart, LogStatus};
 
 use crate::support::archive::Archive;
 use crate::support::{Dir, Node, Run, SNAPSHOT, holdfast, run};
 
 mod extents;
+mod prefixes;
 mod safety;
 
 const RETENTION: LogRetention = LogRetention { age_ms: 86_400_000, bytes: 1 << 30 };
@@ -19,8 +22,7 @@ struct Contents {
     retention: LogRetention,
     producers: u64,
     consumers: Vec<(Vec<u8>, u64)>,
-    /// The position, the time and the value of each message.
-    messages: Vec<(u64, u64, Vec<u8>)>,
+    messages: Vec<Message>,
 }
 
 fn with_client<T>(node: &Node, work: impl AsyncFnOnce(Client) -> T) -> T {
@@ -42,8 +44,7 @@ fn contents(node: &Node) -> Vec<Contents> {
             while let page = reader.try_next().await.unwrap()
                 && !page.is_empty()
             {
-                let fields = |it: &Message| (it.position, it.time_ms, it.value.to_vec());
-                messages.extend(page.iter().map(fields));
+                messages.extend(page);
             }
             let name = String::from_utf8(name.to_vec()).unwrap();
             let consumers = consumers.iter().map(|it| (it.name.to_vec(), it.position)).collect();
@@ -85,7 +86,7 @@ fn node_with_logs() -> Node {
         let mut consumer = orders.consumer("billing").await.unwrap();
         consumer.next().await.unwrap();
         consumer.commit(Commit::new()).await.unwrap();
-        orders.append(["d"]).await.unwrap();
+        orders.append([NewMessage::new("d").key("17").header("source", [0xff])]).await.unwrap();
         orders.trim(positions.start + 1).await.unwrap();
         orders.retain(RETENTION).await.unwrap();
 
@@ -161,7 +162,11 @@ fn archive_restores_logs_at_a_point_and_excludes_them_by_name() {
     let agent = archive.follow(&node, &["--exclude", "tmp/"]);
     agent.wait_for(1);
     append(&node, "tmp/change", &["excluded message"]);
-    let last = append(&node, "orders", &["c"]);
+    let last = with_client(&node, async |client| {
+        let message = NewMessage::new("c").key("17").header("source", "shop");
+        client.transaction([Operation::log_append("orders", [message])]).await.unwrap();
+        client.log("orders").status().await.unwrap().unwrap().last
+    });
     let (before_trim, mut expected) = (node.put("city", "Bonn"), contents(&node));
     expected.retain(|log| log.name == "orders");
     with_client(&node, async |client| client.log("orders").trim(last).await.unwrap());
@@ -172,7 +177,7 @@ fn archive_restores_logs_at_a_point_and_excludes_them_by_name() {
     let [earlier, latest] = [(); 2].map(|()| Node::start());
     earlier.text(&["backup", "restore", &archive.url(), "--revision", &before_trim.to_string()]);
     assert_eq!(contents(&earlier), expected);
-    assert_eq!(expected[0].messages[0].0, first);
+    assert_eq!(expected[0].messages[0].position, first);
     latest.text(&["backup", "restore", &archive.url()]);
     expected[0].messages.drain(..2);
     assert_eq!(contents(&latest), expected);
@@ -223,8 +228,8 @@ fn replacing_a_log_undoes_a_trim_and_ends_its_readers_and_producers() {
 fn log_of_another_cluster_is_compared_by_its_messages_and_replaced_only_on_request() {
     let [source, target] = [(); 2].map(|()| Node::start());
     let mut builder = BatchBuilder::new();
-    builder.push(b"theirs");
-    let (position, batch) = (append(&source, "orders", &["ours"]), builder.finish().unwrap());
+    builder.push(&NewMessage::new("same value").key("theirs"));
+    let (position, batch) = (append(&source, "orders", &["same value"]), builder.finish().unwrap());
     with_client(&target, async |client| {
         let log = client.log("orders");
         let (id, _) = log.write(vec![LogAction::BeginRestore { replace: false }]).await.unwrap();
@@ -278,7 +283,9 @@ fn cluster_with_a_log_is_not_empty_and_a_restart_deletes_it() {
 fn batch_above_the_size_limit_is_split() {
     let (source, target) = (Node::start(), Node::start_with(&["--value-bytes-max", "64KiB"]));
     let positions: Vec<_> = with_client(&source, async |client| {
-        let messages = (0..150).map(|number| format!("{number:03000}"));
+        let text = |number| format!("{number:01000}");
+        let messages =
+            (0..150).map(|it| NewMessage::new(text(it)).key(text(it)).header("h", text(it)));
         client.log("orders").append(messages).await.unwrap().collect()
     });
     // This position is in the batch, but not in the first of its pieces.

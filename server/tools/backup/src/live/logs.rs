@@ -11,7 +11,7 @@ use client::{Client, KeyRange, LogReader, Message};
 use ctl::connect::escaped;
 use ctl::outcome::{Exit, Failure};
 use ctl::shell;
-use protocol::{Batch, ErrorCode, LogRetention, LogStart, LogStatus, StoredBatch};
+use protocol::{AsMessage, Batch, ErrorCode, LogRetention, LogStart, LogStatus, StoredBatch};
 use state::{LOG_KEYS, LogRecord};
 
 use super::difference::{Applied, Backup, Kind, Recorder, Step, Steps};
@@ -345,10 +345,11 @@ impl Comparison {
             && let Some(message) = messages.next(&saved.bytes).map_err(malformed)?
         {
             if message.position >= log.summary.head.floor {
-                let value = &saved.bytes[message.value];
+                let parts = (&saved.bytes[message.metadata], &saved.bytes[message.value]);
                 let found = self.next().await?;
-                self.is_equal =
-                    found.is_some_and(|it| it.position == message.position && *it.value == *value);
+                self.is_equal = found.is_some_and(|it| {
+                    it.position == message.position && (it.metadata(), it.value()) == parts
+                });
             }
         }
         Ok(())

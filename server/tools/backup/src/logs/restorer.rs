@@ -11,7 +11,10 @@ use bytes::Bytes;
 use client::{Log, Session};
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
-use protocol::{ErrorCode, Fingerprint, LOG_OPERATION_BYTES, LogAction, LogRetention, StoredBatch};
+use protocol::{
+    ErrorCode, Fingerprint, LOG_OPERATION_BYTES, LogAction, LogRetention, StoredBatch,
+    prefix_of_log_name,
+};
 use state::RELEASE_0_2_LEVEL;
 use tokio::task::{JoinError, JoinHandle, JoinSet, yield_now};
 
@@ -36,6 +39,9 @@ pub(crate) struct LogRestorer {
     args: PreflightArgs,
     current: Option<Current>,
     finishing: JoinSet<Result<(Bytes, Restore), Failure>>,
+    /// The logs that store the consumers of a prefix. They are finished last, because their consumers
+    /// would report a later restore as missed messages.
+    unfinished: Vec<(Log, Restore, Head)>,
     pub(crate) outcome: Outcome,
 }
 
@@ -77,8 +83,17 @@ impl LogRestorer {
     ) -> client::Result<LogRestorer> {
         let level = NodeFigures::read(session.client()).await?.feature_level();
         let keeps_offsets = level >= RELEASE_0_2_LEVEL.into();
-        let (current, finishing, outcome) = Default::default();
-        Ok(LogRestorer { session, bytes_max, keeps_offsets, args, current, finishing, outcome })
+        let (current, finishing, unfinished, outcome) = Default::default();
+        Ok(LogRestorer {
+            session,
+            bytes_max,
+            keeps_offsets,
+            args,
+            current,
+            finishing,
+            unfinished,
+            outcome,
+        })
     }
 
     /// Adds a part from a [`LogDecoder`](super::LogDecoder). `replace` says whether an existing log
@@ -153,9 +168,13 @@ impl LogRestorer {
         Ok(())
     }
 
-    /// Ends the last log, and waits for all writes.
+    /// Restores the remaining logs, and waits for all writes.
     pub(crate) async fn finish(&mut self) -> Result<(), Failure> {
         self.end_log().await?;
+        self.wait_until_in_flight(0).await?;
+        for (log, restore, head) in mem::take(&mut self.unfinished) {
+            self.finish_log(log, restore, Vec::new(), head, u64::MAX).await?;
+        }
         self.wait_until_in_flight(0).await
     }
 
@@ -173,8 +192,25 @@ impl LogRestorer {
             }
             return Ok(());
         }
+        if current.first_batch.is_none() && prefix_of_log_name(&name).is_some() {
+            let restore = write(log.clone(), restore, parts, no_ending).await?;
+            self.unfinished.push((log, restore, head));
+            return Ok(());
+        }
+        self.finish_log(log, restore, parts, head, current.first_batch.unwrap_or(u64::MAX)).await
+    }
+
+    /// Starts the last writes of a log.
+    async fn finish_log(
+        &mut self,
+        log: Log,
+        restore: Restore,
+        parts: Vec<Part>,
+        head: Head,
+        first_batch: u64,
+    ) -> Result<(), Failure> {
         self.wait_until_in_flight(LOGS_IN_FLIGHT_MAX - 1).await?;
-        let first_batch = current.first_batch.unwrap_or(u64::MAX);
+        let name = log.name().clone();
         self.finishing.spawn(async move {
             let ending = ending(head, first_batch);
             // Only an ending of two operations fits into one write with a batch of any size.
@@ -273,8 +309,10 @@ async fn write(
         }
         Part::Head(_) => None,
     };
-    let actions = parts.into_iter().filter_map(action).chain(ending(id)).collect();
-    log.write(actions).await.map_err(|error| explain(log.name(), error))?;
+    let actions: Vec<_> = parts.into_iter().filter_map(action).chain(ending(id)).collect();
+    if !actions.is_empty() {
+        log.write(actions).await.map_err(|error| explain(log.name(), error))?;
+    }
     Ok(Restore::Begun { id })
 }
 

@@ -1,5 +1,5 @@
 //! Splits a batch that exceeds the size limit of the cluster that restores it. Messages keep their
-//! positions and times.
+//! positions, times, keys and headers.
 //!
 //! A cluster merges small batches regardless of its own limit, so even its own backup can have such
 //! a batch.
@@ -11,6 +11,8 @@ use protocol::{
 
 /// An upper bound on what merging adds to a batch of one span: a distance and an age.
 const SPAN_BYTES_MAX: usize = 20;
+/// The size of the marker that precedes a message's key and headers.
+const MARKER_BYTES: usize = 2;
 
 /// Returns the batches that replace `batch`. Only one that has a single message can exceed
 /// `bytes_max`.
@@ -22,7 +24,7 @@ pub(super) fn split(batch: StoredBatch, bytes_max: usize) -> Result<Vec<StoredBa
     let is_span = |a: &PackedMessage, b: &PackedMessage| {
         a.position + 1 == b.position && a.time_ms == b.time_ms
     };
-    let size = |message: &PackedMessage| message.value.len() + BATCH_OVERHEAD_BYTES;
+    let size = |it: &PackedMessage| encoded_bytes(it) + BATCH_OVERHEAD_BYTES;
     let spans: Vec<_> = (messages.chunk_by(is_span))
         .flat_map(|span| fitting_groups(span, bytes_max, size))
         .filter_map(|span| batch_of(&batch, span))
@@ -39,9 +41,17 @@ pub(super) fn split(batch: StoredBatch, bytes_max: usize) -> Result<Vec<StoredBa
 /// Returns the lowest size limit under which `batch` can be restored.
 pub(super) fn required_bytes(batch: &StoredBatch) -> usize {
     let messages = messages_of(batch).unwrap_or_default();
-    let largest = messages.into_iter().max_by_key(|message| message.value.len());
+    let largest = messages.into_iter().max_by_key(encoded_bytes);
     let alone = largest.and_then(|message| batch_of(batch, &[message]));
     alone.as_ref().unwrap_or(batch).bytes.len()
+}
+
+/// Returns the size of a message in its batch, with its lengths, its key and its headers.
+fn encoded_bytes(message: &PackedMessage) -> usize {
+    let with_length = |bytes: usize| bytes + bytes.checked_ilog2().unwrap_or(0) as usize / 7 + 1;
+    let PackedMessage { value, metadata, .. } = message;
+    let metadata = if metadata.is_empty() { 0 } else { MARKER_BYTES + with_length(metadata.len()) };
+    metadata + with_length(value.len())
 }
 
 fn messages_of(batch: &StoredBatch) -> Result<Vec<PackedMessage>, BatchError> {
@@ -53,7 +63,7 @@ fn messages_of(batch: &StoredBatch) -> Result<Vec<PackedMessage>, BatchError> {
 fn batch_of(source: &StoredBatch, span: &[PackedMessage]) -> Option<StoredBatch> {
     let mut builder = BatchBuilder::new();
     for message in span {
-        builder.push(&source.bytes[message.value.clone()]);
+        builder.push_packed(&source.bytes, message);
     }
     let &PackedMessage { position, time_ms, .. } = span.last()?;
     Some(StoredBatch { position, time_ms, bytes: builder.finish()? })
@@ -79,24 +89,39 @@ fn fitting_groups<T>(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use protocol::NewMessage;
 
     use super::*;
 
-    fn contents(batches: &[StoredBatch]) -> Vec<(u64, u64, Bytes)> {
+    fn contents(batches: &[StoredBatch]) -> Vec<(u64, u64, [Bytes; 2])> {
         let of_batch = |batch: &StoredBatch| {
-            let content =
-                |it: PackedMessage| (it.position, it.time_ms, batch.bytes.slice(it.value));
+            let content = |it: PackedMessage| {
+                (
+                    it.position,
+                    it.time_ms,
+                    [it.metadata, it.value].map(|part| batch.bytes.slice(part)),
+                )
+            };
             messages_of(batch).unwrap().into_iter().map(content).collect::<Vec<_>>()
         };
         batches.iter().flat_map(of_batch).collect()
     }
 
     #[test]
-    fn pieces_fit_every_limit_from_the_required_one_and_keep_positions_and_times() {
+    fn pieces_fit_every_limit_from_the_required_one_and_keep_their_messages() {
         let appended: Vec<_> = (1..40_u8)
             .map(|number| {
                 let mut builder = BatchBuilder::new();
-                (0..=number % 7).for_each(|it| builder.push(&vec![it; usize::from(number) * 4]));
+                for index in 0..=number % 7 {
+                    let message = NewMessage::new(vec![index; usize::from(number) * 4]);
+                    // The largest message has a small value.
+                    let header = vec![index; usize::from(40 - number) * 9];
+                    builder.push(&match index % 3 {
+                        0 => message,
+                        1 => message.key([number]),
+                        _ => message.header("name", header),
+                    });
+                }
                 (u64::from(number) << 40, u64::from(number / 2) << 30, builder.finish().unwrap())
             })
             .collect();
