@@ -73,6 +73,13 @@ impl Reader {
     }
 }
 
+/// Starts a cluster that accepts writes of the full size.
+fn with_large_entries() -> Cluster {
+    let mut settings = Settings { checkpoint_interval_bytes: 64 << 20, ..Settings::default() };
+    settings.engine.slot_bytes = 16 << 20;
+    Cluster::with_settings(3, settings)
+}
+
 fn written(cluster: &mut Cluster, write: LogWrite) -> (u64, u64) {
     let result = call(cluster, Op::Log(LogRequest::Write(write)));
     let Ok(OpResult::Log(LogResponse::Written { revision, number, .. })) = result else {
@@ -163,7 +170,7 @@ fn replay_of_many_logs_includes_the_appends_between_its_pages() {
 /// Regression: each page loaded 8 MiB of packed extents, and had only a few messages of each.
 #[test]
 fn interleaved_packed_extents_fill_their_pages() {
-    let (cluster, logs, value) = (&mut Cluster::start(3), names("e/", 200), "x".repeat(3_000));
+    let (cluster, logs, value) = (&mut with_large_entries(), names("e/", 200), "x".repeat(3_000));
     let mut expected = Vec::new();
     for _ in 0..20 {
         expected.extend(append_to_each(cluster, &logs, &value));
@@ -289,7 +296,7 @@ fn restore_is_missed_exactly_by_the_readers_that_have_passed_its_messages() {
 
 #[test]
 fn page_never_ends_between_equal_positions() {
-    let (cluster, value) = (&mut Cluster::start(3), "x".repeat(400 << 10));
+    let (cluster, value) = (&mut with_large_entries(), "x".repeat(400 << 10));
     let first = append(cluster, "e/a", &[&value]);
     let position = append(cluster, "e/a", &[&value]);
     let (id, _) =
