@@ -192,6 +192,8 @@ class LogSource(Handle[LogState]):
     ) -> LogReader:
         """Returns a `LogReader` that starts at a position, a `datetime`, `Last(count)`, `"beginning"` or `"end"`. A missing log is empty.
 
+        A reader of a prefix cannot start at a `datetime` or with `Last`.
+
         A reader from `"end"` delivers every message that is appended after this call, which therefore sends a request. With asyncio,
         it only starts the request: this client's later writes wait for the reply, and so do `await` and `async with` on the reader.
 

@@ -234,6 +234,7 @@ fn malformed_log_append_names_its_place() {
         (json!([]), [".log_append.messages: ", "at least one message"]),
         (json!(["a", 7]), [".log_append.messages[1]: ", "a string or an object"]),
         (json!([{ "key": "k" }]), [".log_append.messages[0]: ", "either `value` or `value_hex`"]),
+        (json!([{ "value": "", "header": [] }]), [".log_append.messages[0]: ", "field `header`"]),
     ] {
         let input = json!({ "log_append": { "log": "l", "messages": messages } }).to_string();
         run_with_input(&mut holdfast(&["txn"]), input.as_bytes()).expect(2, &parts);

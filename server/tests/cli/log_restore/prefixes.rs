@@ -1,7 +1,7 @@
 //! Tests of the readers and consumers of a prefix across restores.
 
 use client::Commit;
-use protocol::{ErrorCode, LogStart};
+use protocol::{ErrorCode, LogRetention, LogStart};
 
 use super::{append, contents, restore_live, with_client};
 use crate::support::archive::Archive;
@@ -53,12 +53,36 @@ fn every_kind_of_restore_keeps_the_consumers_of_a_prefix() {
 #[test]
 fn restored_consumer_of_a_prefix_still_misses_discarded_messages() {
     let [source, target] = [(); 2].map(|()| Node::start());
-    let first = append(&source, "p/a", &["1", "2", "3"]);
+    // This log is restored before that of the consumer.
+    let first = append(&source, "p/ ", &["1", "2", "3"]);
+    with_client(&source, async |client| {
+        for number in 0..40 {
+            client.log(format!("p/!{number}")).retain(LogRetention::default()).await.unwrap();
+        }
+    });
     consume(&source, " --limit 1").expect(0, &[]);
-    source.text(&words(&format!("log trim p/a --before {}", first + 2)));
+    source.text(&["log", "trim", "p/ ", "--before", &(first + 2).to_string()]);
     target.restore(&source.save(), &[]).expect(0, &[]);
     consume(&target, "").expect(1, &["messages_missed"]);
     assert_eq!(consume(&target, " --skip-missed").expect(0, &[]).text(), "3\n");
+}
+
+/// Regression: a delete ignored the consumers of prefixes, and a backup forgot their loss.
+#[test]
+fn delete_of_unread_messages_needs_force_and_is_still_missed_after_a_restore() {
+    let [source, target] = [(); 2].map(|()| Node::start());
+    append(&source, "p/read", &["1"]);
+    consume(&source, "").expect(0, &[]);
+    append(&source, "p/gone", &["2"]);
+    append(&source, "p/kept", &["3"]);
+    source.text(&words("log delete p/read"));
+    source.run(&words("log delete p/gone")).expect(1, &["consumer `c` of the prefix `p/`"]);
+    source.text(&words("log delete p/gone --force"));
+    target.restore(&source.save(), &[]).expect(0, &[]);
+    consume(&target, "").expect(1, &["messages_missed"]);
+    assert_eq!(consume(&target, " --skip-missed").expect(0, &[]).text(), "3\n");
+    assert_eq!(consume(&target, "").expect(0, &[]).text(), "");
+    target.text(&words("log move q/* new --to end"));
 }
 
 #[test]
@@ -96,6 +120,9 @@ fn messages_of_a_log_and_its_restored_copy_are_delivered_together() {
     append(&node, "p/a", &["1", "2"]);
     let flags = words("--into-live --log p/a --new-name p/b --yes");
     node.restore(&node.save(), &flags).expect(0, &[]);
+    for lines in ["1\n1\n", "2\n2\n"] {
+        assert_eq!(node.text(&words("log read --prefix p/ --as one --limit 1 -- cut -f3")), lines);
+    }
     with_client(&node, async |client| {
         for value in ["1", "2"] {
             let mut consumer = client.log_prefix("p/").consumer("c").await.unwrap();

@@ -130,11 +130,15 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// If the long poll `key` belongs to a waiting read of a log, ends the poll and queues that
-    /// read again. Returns whether it did.
-    fn resume_log_read(&mut self, key: WatchKey) -> bool {
-        let Some(read) = self.cursors.get_mut(key).and_then(|cursor| cursor.log_read.take()) else {
+    /// read again. Returns whether it did. The poll's keys have not changed up to `quiet_revision`.
+    fn resume_log_read(&mut self, key: WatchKey, quiet_revision: u64) -> bool {
+        let Some(mut read) = self.cursors.get_mut(key).and_then(|cursor| cursor.log_read.take())
+        else {
             return false;
         };
+        if let Query::Prefix(query) = &mut *read {
+            query.quiet_revision = quiet_revision;
+        }
         let cursor = self.remove_watch(key).expect("the cursor was just found");
         self.confirmed.push(Read { pending: cursor.pending, query: *read });
         true
@@ -416,8 +420,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if let Some((read, after)) = cursor.log_read.as_ref().zip(cursor.watch.after)
             && read.may_have_appends(&state, after.revision)
         {
+            let quiet_revision = cursor.position().map_or(0, |it| it.revision);
             drop(state);
-            self.resume_log_read(key);
+            self.resume_log_read(key, quiet_revision);
             return;
         }
         let (watch, policy) = (cursor.next_read(), cursor.policy);
@@ -589,7 +594,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Sends a page of events and advances the watch's cursor. Returns the cursor of a stream, or
     /// `None` for a long poll, which ends with this page.
     fn send_page(&mut self, key: WatchKey, page: &Arc<EventPage>) -> Option<&mut Cursor> {
-        if self.resume_log_read(key) {
+        let before_events = page.events().first().map(|first| first.revision - 1);
+        if self.resume_log_read(key, before_events.unwrap_or(page.upto().revision)) {
             return None;
         }
         let cursor = self.cursors.get_mut(key).expect("the caller has checked the cursor");
@@ -634,7 +640,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn fail_watch(&mut self, key: WatchKey, error: Error) {
         // Reading a log does not depend on the history, so a compaction only repeats the read.
-        if error.code == ErrorCode::Compacted && self.resume_log_read(key) {
+        if error.code == ErrorCode::Compacted && self.resume_log_read(key, 0) {
             return;
         }
         if let Some(cursor) = self.remove_watch(key) {

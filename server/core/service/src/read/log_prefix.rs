@@ -37,6 +37,8 @@ pub(crate) use cache::MergeCache;
 pub(crate) struct PrefixQuery {
     read: PrefixRead,
     cache: MergeCache,
+    /// The revision up to which a wait has seen no key of the logs change, or 0.
+    pub(crate) quiet_revision: u64,
     /// `None` before the first step.
     reading: Option<Reading>,
 }
@@ -57,7 +59,7 @@ impl PrefixQuery {
         read.token = Token::decode(&read.token)?.map_or_else(Bytes::new, Token::encode);
         read.prefix = Bytes::copy_from_slice(&read.prefix);
         read.consumer = read.consumer.map(|(name, epoch)| (Bytes::copy_from_slice(&name), epoch));
-        Ok(PrefixQuery { read, cache: cache.clone(), reading: None })
+        Ok(PrefixQuery { read, cache: cache.clone(), quiet_revision: 0, reading: None })
     }
 
     /// Returns the range of the logs' names.
@@ -98,6 +100,7 @@ impl PrefixQuery {
     fn page(&self, mut reading: Reading, is_old: bool) -> OpResult {
         let (start, (batches, next)) = (reading.merge.reader.position, reading.window.take_page());
         let more = is_old || reading.window.has_end() || !reading.window.is_empty();
+        let next = if more { next } else { reading.merge.end_from(next) };
         let token = self.cache.keep(reading, next, more).encode();
         OpResult::Log(LogResponse::PrefixPage(PrefixPage { start, next, more, token, batches }))
     }
@@ -107,7 +110,7 @@ impl PrefixQuery {
         let (position, revision) = (reading.merge.reader.position, reading.merge.revision());
         let token = self.cache.keep(reading, position, false).encode();
         let (start, keys) = (LogStart::Position(position), log_key_range(&self.names()));
-        self.read = PrefixRead { start, token, wait: false, skip: false, ..self.read };
+        self.read = PrefixRead { start, token, wait: false, ..self.read };
         Reply::Waits(Box::new(LogWait { keys, revision, read: Query::Prefix(self) }))
     }
 
@@ -150,7 +153,10 @@ impl PrefixQuery {
         let continued = token
             .filter(|it| it.next == position && !skip)
             .and_then(|it| it.is_at_end.then(new).or_else(|| self.cache.take(prefix, it)));
-        Ok(continued.map_or_else(new, |it| Reading { merge: it.merge.continued(reader), ..it }))
+        let mut reading =
+            continued.map_or_else(new, |it| Reading { merge: it.merge.continued(reader), ..it });
+        reading.merge.quiet_revision = self.quiet_revision;
+        Ok(reading)
     }
 }
 
@@ -175,7 +181,7 @@ impl View<'_> {
                 return Ok(Step::Unfinished(Query::Prefix(query)));
             }
             *window = Window::new(merge.reader.position, merge.limit());
-            if query.read.wait && merge.is_empty() {
+            if query.read.wait && !query.read.skip && merge.is_empty() {
                 return Ok(Step::Done(query.wait(reading)));
             }
         }

@@ -85,6 +85,11 @@ pub(super) fn prepare_appends(operations: &mut [Operation]) -> Result<(), Error>
 }
 
 fn check_batch(log: &[u8], bytes: &[u8], is_append: bool) -> Result<(), Error> {
+    // The permission to commit a consumer of a prefix must not allow appends under that prefix.
+    if is_append && log.array_windows().any(|part| part == b"*/consumers/") {
+        let message = "a log's name must not contain `*/consumers/`";
+        return Err(Error::not_done(ErrorCode::BadRequest, message));
+    }
     let problem = match Batch::open(bytes).and_then(|batch| batch.check().map(|()| batch.summary()))
     {
         Err(error) => error.to_string(),

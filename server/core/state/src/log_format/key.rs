@@ -15,7 +15,6 @@
 //! LOG_KEYS name 0 5 epoch           a producer without a name
 //! LOG_KEYS name 0 6 name            the fingerprint of a named producer
 //! LOG_KEYS name 0 7                 the end of all logs when this one was restored
-//! LOG_KEYS name 0 8                 the highest position of a deleted log under a prefix
 //! ```
 //!
 //! Numbers have 20 decimal digits. A name has no control character, so the key ranges of two logs
@@ -48,7 +47,9 @@ const PRODUCERS: u8 = 4;
 const UNNAMED_PRODUCERS: u8 = 5;
 const FINGERPRINTS: u8 = 6;
 const RESTORE_END: u8 = 7;
-const PREFIX_DELETES: u8 = 8;
+/// The name of the producer's cursor that records the deleted logs under a prefix. Unlike a key of
+/// another kind, a cursor is restored from a backup.
+const PREFIX_DELETES: &[u8] = b"deleted-logs";
 /// The byte that follows the position in the key of a packed extent.
 const PACKED: u8 = 1;
 
@@ -172,7 +173,7 @@ impl<'a> LogKeys<'a> {
 
     /// Returns the key with which the log of a prefix's consumers records the deleted logs.
     pub(crate) fn prefix_deletes(self) -> LogKey {
-        joined(&[self.0, &[0, PREFIX_DELETES]])
+        self.cursor(CursorKind::Producer, PREFIX_DELETES)
     }
 
     /// Returns the key of the log's place in a queue of markers.

@@ -3,6 +3,7 @@
 use protocol::{CursorKind, prefix_of_log_name};
 
 use super::{LogView, inline};
+use crate::log_format::Cursor;
 
 /// A reader of all logs under a prefix. One position cannot say which losses in the logs ahead of
 /// it the reader knows of, so the revisions do.
@@ -76,24 +77,31 @@ impl LogView<'_> {
     /// creation or its last move to the beginning or the end, and the restores up to its own.
     pub fn prefix_consumer(&self, name: &[u8], position: u64) -> PrefixReader {
         let item = self.keys.item(&self.log().cursor(CursorKind::Consumer, name));
+        let seen_revision = self.keys.mod_revision(&self.log().restore_end());
+        // A restore does not know which losses the consumer had accepted.
+        let created = item.map(|it| it.to_ref().create_revision).filter(|it| *it > seen_revision);
         PrefixReader {
             position,
-            accepted_revision: item.map_or(0, |item| item.to_ref().create_revision),
-            seen_revision: self.keys.mod_revision(&self.log().restore_end()),
+            accepted_revision: created.unwrap_or(0),
+            seen_revision,
             is_consumer: true,
         }
     }
 
-    /// Returns the highest position of a deleted log under the prefix whose consumers this log
-    /// stores, and the revision of the last such delete.
-    pub(crate) fn prefix_deletes(&self) -> (u64, u64) {
-        self.number(&self.log().prefix_deletes()).unwrap_or_default()
+    /// Returns whether a consumer of the prefix that this log stores has neither read a deleted log
+    /// nor accepted its loss.
+    pub(crate) fn has_missed_delete(&self, reader: PrefixReader) -> bool {
+        let (position, revision) = self.prefix_deletes();
+        position >= reader.position.max(1) && revision > reader.accepted_revision
     }
 
-    /// Returns the number in a key, and the key's mod revision.
-    fn number(&self, key: &[u8]) -> Option<(u64, u64)> {
-        let item = self.keys.item(key)?;
-        Some((u64::from_le_bytes(inline(item).try_into().ok()?), item.to_ref().mod_revision))
+    /// Returns the highest position of a deleted log under the prefix whose consumers this log
+    /// stores, and the revision of the last such delete.
+    pub fn prefix_deletes(&self) -> (u64, u64) {
+        let deletes = self.keys.item(&self.log().prefix_deletes()).and_then(|item| {
+            Some((Cursor::decode(inline(item))?.progress, item.to_ref().mod_revision))
+        });
+        deletes.unwrap_or_default()
     }
 
     /// Returns what a reader of a prefix has lost in this log, and not accepted yet.
@@ -109,8 +117,9 @@ impl LogView<'_> {
         if self.head.restored_ms == 0 {
             return None;
         }
-        let (end, revision) = self.number(&self.log().restore_end())?;
-        let is_behind = revision > accepted_revision.max(seen_revision)
+        let item = self.keys.item(&self.log().restore_end())?;
+        let end = u64::from_le_bytes(inline(item).try_into().ok()?);
+        let is_behind = item.to_ref().mod_revision > accepted_revision.max(seen_revision)
             && position <= end
             && self.first_from(0).is_some_and(|first| first < position);
         is_behind.then_some(Loss::Restored)

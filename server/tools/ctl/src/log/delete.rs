@@ -1,5 +1,7 @@
 //! `holdfast log delete`: deletes a log.
 
+use client::Client;
+use protocol::{ErrorCode, LOG_NAME_BYTES_MAX, prefix_log_name};
 use serde_json::json;
 use support::text::counted;
 
@@ -14,6 +16,9 @@ while a consumer has unread messages, unless --force is given. Such a consumer s
 Deleting also works if the cluster is full.
 
 Deleting requires the permissions `manage` and `read`.";
+
+const FORCE_HINT: &str = "\
+nothing was deleted; `holdfast log list` shows the consumers, and --force deletes the log anyway";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -41,11 +46,34 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
         };
         let message =
             format!("consumer `{name}` of log `{}` has {unread}{others}", args.target.name);
-        return Err(Failure::failed(message).hint(
-            "nothing was deleted; `holdfast log list` shows the consumers, and --force deletes the \
-             log anyway",
-        ));
+        return Err(Failure::failed(message).hint(FORCE_HINT));
+    }
+    if !args.force && status.messages > 0 {
+        check_prefixes(&args.target.connect.cluster()?.client, &args.target.name, status.last)
+            .await?;
     }
     log.delete().await?;
     args.target.report(json!({ "deleted": true }))
+}
+
+/// Fails if a consumer of one of the log's prefixes has not read the position `last`. The user need
+/// not be permitted to read all prefixes.
+async fn check_prefixes(client: &Client, name: &str, last: u64) -> Result<(), Failure> {
+    let ends = name.char_indices().map(|(index, _)| index).chain([name.len()]);
+    for prefix in ends.filter(|end| *end < LOG_NAME_BYTES_MAX).map(|end| &name[..end]) {
+        let status = match client.log(prefix_log_name(prefix.as_bytes())).status().await {
+            Err(error) if error.code() == ErrorCode::PermissionDenied => continue,
+            status => status?.filter(|status| status.last == 0),
+        };
+        if let Some(behind) =
+            status.iter().flat_map(|it| &it.consumers).find(|it| it.position <= last)
+        {
+            let consumer = escaped(&behind.name);
+            let message = format!(
+                "consumer `{consumer}` of the prefix `{prefix}` has not read all of log `{name}`"
+            );
+            return Err(Failure::failed(message).hint(FORCE_HINT));
+        }
+    }
+    Ok(())
 }

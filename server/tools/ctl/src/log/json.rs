@@ -69,6 +69,11 @@ pub(super) fn parse(line: &[u8]) -> Result<NewMessage, String> {
 
 /// Like [`parse`], for an object within other JSON.
 pub(crate) fn from_object(object: &serde_json::Value) -> Result<NewMessage, String> {
+    let names = ["key", "key_hex", "headers", "value", "value_hex", "position", "time_ms", "log"];
+    let mut given = object.as_object().into_iter().flat_map(serde_json::Map::keys);
+    if let Some(unknown) = given.find(|name| !names.contains(&name.as_str())) {
+        return Err(format!("unknown field `{}`", unknown.escape_debug()));
+    }
     message(Fields::deserialize(object).map_err(|error| error.to_string())?)
 }
 

@@ -1,9 +1,9 @@
 //! `holdfast log move`: sets the position of a consumer.
 
-use protocol::LogStart;
+use protocol::{LogStart, prefix_of_log_name};
 use serde_json::json;
 
-use super::target::{LogArgs, has_consumer, name_arg, start_arg};
+use super::target::{LogArgs, has_consumer, name_arg, not_found, start_arg};
 use crate::outcome::{Exit, Failure};
 use crate::output::notice;
 
@@ -31,9 +31,14 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
-    let (log, status) = args.target.existing().await?;
+    let (log, name) = (args.target.log()?, &args.target.name);
+    let status = log.status().await?;
+    // The first consumer of a prefix creates the log that stores it.
+    if status.is_none() && prefix_of_log_name(name.as_bytes()).is_none() {
+        return Err(not_found(name));
+    }
     log.move_consumer(&args.consumer, args.to).await?;
-    if !has_consumer(&status, &args.consumer) {
+    if !status.is_some_and(|it| has_consumer(&it, &args.consumer)) {
         notice(&format!("consumer `{}` is new", args.consumer));
     }
     args.target.report(json!({ "consumer": args.consumer, "moved": true }))

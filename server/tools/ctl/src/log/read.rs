@@ -217,13 +217,18 @@ impl Source for Reading<'_> {
 
     async fn next(&mut self) -> Result<Page, Failure> {
         let messages = self.next_messages().await?;
-        let after =
-            |count: usize| messages.get(count).map_or(self.reader.position(), |it| it.position);
         let mut page = Page::new(self.reader.position(), !self.args.follow && messages.is_empty());
         let (format, escaping) = (self.args.output.format, self.args.delivery.escaping());
-        for (index, message) in messages.iter().enumerate() {
-            page.push(message.position, after(index + 1), |text| {
-                render(text, message, format, escaping);
+        // No commit can separate the messages of a log and of its restored copy at one position, so
+        // they count as one line.
+        let mut groups = messages.chunk_by(|a, b| a.position == b.position).peekable();
+        while let Some(group) = groups.next() {
+            let after = groups.peek().map_or(self.reader.position(), |next| next[0].position);
+            page.push(group[0].position, after, |text| {
+                for (index, message) in group.iter().enumerate() {
+                    text.extend((index > 0).then_some(b'\n'));
+                    render(text, message, format, escaping);
+                }
             });
         }
         Ok(page)

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use protocol::{Error, ErrorCode, KeyRange};
+use protocol::{Error, ErrorCode, KeyRange, prefix_log_name};
 use state::mutant::{self, Mutant};
 use state::{DeletedLog, LogView, Loss, PrefixReader, State};
 
@@ -36,6 +36,10 @@ pub(super) struct Merge {
     entry_bytes: usize,
     /// The lowest position of an entry that did not fit.
     limit: Option<u64>,
+    /// A position that the reader may take at the end, so that it leaves accepted losses behind.
+    end: u64,
+    /// No log under the prefix was deleted between the merge's revision and this one.
+    pub(super) quiet_revision: u64,
     /// The logs that are being restored. The end of a restore is not in the index of appends.
     restoring: BTreeSet<Bytes>,
 }
@@ -72,6 +76,8 @@ impl Merge {
             entries: BTreeMap::new(),
             entry_bytes: 0,
             limit: None,
+            end: 0,
+            quiet_revision: 0,
             restoring: BTreeSet::new(),
         }
     }
@@ -94,6 +100,11 @@ impl Merge {
 
     pub(super) fn limit(&self) -> Option<u64> {
         self.limit
+    }
+
+    /// Returns the position of a reader that has read all messages, the last one before `next`.
+    pub(super) fn end_from(&self, next: u64) -> u64 {
+        if self.awaits_restore() { next } else { next.max(self.end) }
     }
 
     pub(super) fn awaits_restore(&self) -> bool {
@@ -138,10 +149,17 @@ impl Merge {
     pub(super) fn catch_up(&mut self, state: &State, cost: &mut usize) -> Result<bool, Error> {
         // The index of appends no longer has a deleted log, whose name may have a new, empty log.
         if self.phase == Phase::Continued && state.forgotten_log_revision() > self.revision {
-            *self = Merge::new(self.prefix.clone(), self.reader);
+            *self = Merge {
+                quiet_revision: self.quiet_revision,
+                ..Merge::new(self.prefix.clone(), self.reader)
+            };
         }
         if self.phase == Phase::New {
             self.check_deleted(state)?;
+            let consumers = state.log(&prefix_log_name(&self.prefix));
+            self.end = consumers
+                .filter(|_| self.reader.is_consumer)
+                .map_or(0, |log| log.prefix_deletes().0 + 1);
             (self.phase, self.revision) = (Phase::Listing(self.prefix.clone()), state.revision());
         }
         Ok(self.list(state, cost)? && self.pass_read(state, cost)? && self.follow(state, cost)?)
@@ -214,6 +232,7 @@ impl Merge {
             return Ok(());
         }
         self.check(log)?;
+        self.end = self.end.max(log.end());
         let next = log.first_from(self.reader.position);
         let Some(next) = next.filter(|next| self.limit.is_none_or(|limit| *next < limit)) else {
             return Ok(());
@@ -238,7 +257,11 @@ impl Merge {
     }
 
     fn check_deleted(&self, state: &State) -> Result<(), Error> {
-        match state.deleted_log_under(&self.prefix, self.revision, self.reader) {
+        match state.deleted_log_under(
+            &self.prefix,
+            self.revision.max(self.quiet_revision),
+            self.reader,
+        ) {
             None => Ok(()),
             Some(DeletedLog::Named(name)) => Err(self.missed(&name, Loss::Discarded)),
             Some(DeletedLog::Unnamed) => Err(self.error("a log with later messages was deleted")),

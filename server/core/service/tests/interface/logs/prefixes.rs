@@ -337,6 +337,47 @@ fn waiting_read_ends_with_an_append_under_its_prefix_and_not_with_another() {
     }
 }
 
+/// Regression: the markers that were evicted during a wait counted as a loss.
+#[test]
+fn waiting_reader_ignores_the_deletes_of_other_logs() {
+    let cluster = &mut Cluster::start(3);
+    let mut reader = Reader::new("e/", LogStart::Beginning);
+    reader.read.wait = true;
+    let mut client = Client::of(cluster, cluster.follower());
+    client.submit(reader.request());
+    for _ in 0..100 {
+        cluster.step();
+        assert!(client.dispatcher.poll().is_none());
+    }
+    for (_, log) in append_to_each(cluster, &names("x/", 1_100), "a") {
+        written(cluster, LogWrite::new(log, [LogAction::Delete]));
+        assert!(client.dispatcher.poll().is_none());
+    }
+    let position = append(cluster, "e/a", &["a"]);
+    let (found, _) = reader.accept(result_of(client.next(cluster)).unwrap());
+    assert_eq!(found, [(position, Bytes::from("e/a"))]);
+}
+
+/// Regression: without a later message, the consumer's position stayed before the skipped loss.
+#[test]
+fn consumer_passes_a_skipped_loss_at_the_end_of_its_prefix() {
+    for is_deleted in [false, true] {
+        let cluster = &mut Cluster::start(3);
+        let mut reader = Reader::consumer(cluster, "e/", 0);
+        let lost = append(cluster, "e/a", &["a"]);
+        let trim = LogAction::Trim { before: lost + 1 };
+        call(cluster, write("e/a", if is_deleted { LogAction::Delete } else { trim })).unwrap();
+        assert_eq!(reader.after_loss(cluster), [0_u64; 0]);
+        assert_eq!(reader.read.start, LogStart::Position(lost + 1));
+    }
+}
+
+#[test]
+fn permission_of_a_consumer_is_no_name_of_a_log() {
+    let refused = call(&mut Cluster::start(3), appending("e/*/consumers/view", &["forged"]));
+    assert_eq!(refused.err(), Some(ErrorCode::BadRequest));
+}
+
 #[test]
 fn consumer_of_a_prefix_has_a_lag_a_start_and_an_epoch() {
     let cluster = &mut Cluster::start(3);

@@ -1,10 +1,10 @@
 //! Looks at all logs under a prefix, for their readers and consumers.
 
-use protocol::{LogStatus, prefix_log_name};
+use protocol::{ConsumerStatus, LogStatus, prefix_log_name};
 
 use super::State;
 use crate::log_format::{LogKeys, MarkerQueue, horizon_key, parse_queued};
-use crate::log_view::{LogView, Loss, PrefixReader};
+use crate::log_view::{LogView, PrefixReader};
 
 /// The lag of a prefix's consumers covers this many of the prefix's most recently appended logs.
 const LAG_LOGS_MAX: usize = 4_096;
@@ -32,27 +32,26 @@ impl State {
         let Some(prefix) = log.consumed_prefix().filter(|_| !status.consumers.is_empty()) else {
             return (status, 0);
         };
-        let (deleted, revision) = log.prefix_deletes();
-        for consumer in status.consumers.iter_mut().filter(|it| it.position <= deleted) {
-            let reader = log.prefix_consumer(&consumer.name, consumer.position);
-            consumer.has_missed = revision > reader.accepted_revision;
+        let reader_of = |it: &ConsumerStatus| log.prefix_consumer(&it.name, it.position);
+        let readers: Vec<_> = status.consumers.iter().map(reader_of).collect();
+        for (consumer, reader) in status.consumers.iter_mut().zip(&readers) {
+            consumer.has_missed = log.has_missed_delete(*reader);
         }
-        let lowest = status.consumers.iter().map(|it| it.position).min().unwrap_or(0);
         let (mut visited, mut counts) = (0, 0);
         for stored in self.store.logs.newest_under(prefix, LAG_SEARCH_MAX).take(LAG_LOGS_MAX) {
             visited += 1;
-            if stored.last_position() < lowest || counts >= LAG_COUNTS_MAX {
-                continue;
+            if counts >= LAG_COUNTS_MAX {
+                break;
             }
             let Some(other) = self.log(stored.name()).filter(|it| it.id() == stored.id()) else {
                 continue;
             };
-            for consumer in status.consumers.iter_mut().filter(|it| it.position <= other.last()) {
+            let last = if other.head.restored_ms > 0 { u64::MAX } else { other.last() };
+            let consumers = status.consumers.iter_mut().zip(&readers);
+            for (consumer, reader) in consumers.filter(|(it, _)| it.position <= last) {
                 let (lag, lag_ms) = other.lag(consumer.position, now_ms);
                 (consumer.lag, consumer.lag_ms) = (consumer.lag + lag, consumer.lag_ms.max(lag_ms));
-                // Only a running reader knows which restores it has seen.
-                let reader = log.prefix_consumer(&consumer.name, consumer.position);
-                consumer.has_missed |= other.loss(reader) == Some(Loss::Discarded);
+                consumer.has_missed |= other.loss(*reader).is_some();
                 counts += 1;
             }
         }
@@ -81,9 +80,10 @@ impl State {
             }
         }
         if reader.is_consumer {
-            let (deleted, deleted_revision) = self.log(&prefix_log_name(prefix))?.prefix_deletes();
-            let is_missed = deleted >= reader.position && deleted_revision > revision;
-            return is_missed.then_some(DeletedLog::Unnamed);
+            return self
+                .log(&prefix_log_name(prefix))?
+                .has_missed_delete(reader)
+                .then_some(DeletedLog::Unnamed);
         }
         // A queue evicts its oldest marker, so it has evicted no later one while it has an earlier one.
         let has_only_later = |queue: MarkerQueue| {

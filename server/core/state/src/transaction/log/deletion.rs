@@ -76,8 +76,9 @@ impl Execution<'_, '_> {
                 .item(&LogKeys(&name).head())
                 .and_then(|_| self.view(LogKeys(&name)));
             if let Some(view) = view.filter(|view| view.consumed_prefix().is_some()) {
-                let highest = deleted.max(view.prefix_deletes().0);
-                self.put_inline(&LogKeys(&name).prefix_deletes(), &highest.to_le_bytes());
+                let cursor =
+                    Cursor { progress: deleted.max(view.prefix_deletes().0), ..Cursor::default() };
+                self.put_inline(&LogKeys(&name).prefix_deletes(), &cursor.encode());
             }
         }
     }
