@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use protocol::{
     BulkRequest, Consistency, ErrorCode, Expect, IfNotLeader, ImportBatch, ImportStep, KeyRange,
     LockMode, LogAction, LogChanges, LogPlace, LogRead, LogRequest, LogRetention, LogScan,
-    LogStart, LogWrite, MemberChange, Operation, Origin, Request, Response, RetentionChange, Scan,
-    StreamRequest, Wait, Watch, frame, kind,
+    LogStart, LogWrite, MemberChange, Operation, Origin, PrefixRead, Request, Response,
+    RetentionChange, Scan, StreamRequest, Wait, Watch, frame, kind,
 };
 use service::native::Connection;
 
@@ -128,7 +128,7 @@ fn keys(name: &'static str) -> Vec<Request> {
 }
 
 /// The requests that need a permission for the name of one log.
-fn logs(name: &'static str) -> [LogRequest; 9] {
+fn logs(name: &'static str) -> [LogRequest; 10] {
     let write = |action| LogRequest::Write(LogWrite::new(name, [action]));
     let read = |consumer| {
         LogRequest::Read(LogRead {
@@ -148,9 +148,23 @@ fn logs(name: &'static str) -> [LogRequest; 9] {
         read(None),
         read(Some(("consumer".into(), 1))),
         LogRequest::List(KeyRange::prefix(name)),
+        read_prefix(name),
         LogRequest::Producers { log: name.into(), names: KeyRange::all() },
         LogRequest::Preview { log: name.into(), change },
     ]
+}
+
+/// The request for the first messages of all logs under a prefix.
+pub(super) fn read_prefix(prefix: &'static str) -> LogRequest {
+    let (prefix, start, token) = (prefix.into(), LogStart::Beginning, Bytes::new());
+    LogRequest::ReadPrefix(PrefixRead {
+        prefix,
+        start,
+        wait: false,
+        skip: false,
+        token,
+        consumer: None,
+    })
 }
 
 /// The requests with which a backup reads and watches the batches of logs.

@@ -215,6 +215,8 @@ fn others(stored: &Stored) -> Vec<Way> {
         scan,
         changes.watch(),
         Way::log(read(None)),
+        Way::log(native_calls::read_prefix("")),
+        Way::log(native_calls::read_prefix("other/")),
         Way::log(read(Some(("consumer".into(), stored.consumer_epoch)))),
         Way::log(LogRequest::Producers { log: NAME.into(), names: KeyRange::all() }),
         Way::native(Request::Readers { consistency: Consistency::Linearizable }),
