@@ -29,6 +29,7 @@
 
 #![forbid(unsafe_code)]
 
+mod batch;
 mod bulk;
 mod client_load;
 mod codec;
@@ -43,6 +44,7 @@ mod lifetime;
 mod limits;
 mod lock;
 mod log;
+mod log_name;
 mod login;
 mod members;
 mod page;
@@ -57,6 +59,10 @@ mod transaction;
 mod validate;
 mod watch;
 
+pub use batch::{
+    AsMessage, BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, Messages,
+    Metadata, NewMessage, PackedMessage, merge_batches, message_bytes,
+};
 pub use bulk::{
     BulkRequest, BulkResponse, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep,
     LEASE_PAGE_MAX, LeaseStatus,
@@ -71,26 +77,25 @@ pub use item::{Item, ItemRef, RangeItem};
 pub use lifetime::{Expiry, Lifetime};
 pub use limits::{
     FRAME_SLACK_BYTES, HANDSHAKE_BODY_BYTES_MAX, HELLO_BODY_BYTES_MAX, KEY_BYTES_MAX,
-    KEY_TTL_MS_MAX, KEY_TTL_MS_MIN, LABEL_BYTES_MAX, Limits, PASSED_BODY_BYTES_MAX,
-    RANGE_PAGE_BYTES_MAX, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, SESSION_TTL_MS_DEFAULT,
-    SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, TRANSACTION_BRANCHES_MAX,
-    TRANSACTION_BRANCHES_WITH_APPENDS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_OPERATIONS_MAX,
-    TRANSACTION_ORDERED_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
-    VALUE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT,
+    KEY_TTL_MS_MAX, KEY_TTL_MS_MIN, LABEL_BYTES_MAX, LOG_OPERATION_BYTES, Limits,
+    PASSED_BODY_BYTES_MAX, RANGE_PAGE_BYTES_MAX, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX,
+    SESSION_TTL_MS_DEFAULT, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW,
+    TRANSACTION_BRANCHES_MAX, TRANSACTION_BRANCHES_WITH_APPENDS_MAX, TRANSACTION_KEYS_MAX,
+    TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX,
+    TRANSACTION_RANGE_VALUES_MAX, VALUE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT,
 };
 pub use lock::{
     LOCK_CLAIMS_SHOWN_MAX, LOCK_DELAY_MS_MAX, LOCK_HOLDERS_MAX, LOCK_SET_MAX, LockClaimant,
     LockMode, LockStatus,
 };
 pub use log::{
-    AsMessage, BATCH_OVERHEAD_BYTES, BackupBatch, Batch, BatchBuilder, BatchError, BatchPage,
-    BatchSummary, CURSOR_WINDOW, ConsumerStatus, CursorKind, FINGERPRINT_SOURCE_BYTES_MAX,
-    Fingerprint, LOG_CONSUMERS_MAX, LOG_NAME_BYTES_MAX, LOG_OPERATION_BYTES, LogAction, LogBatches,
+    BackupBatch, BatchPage, CURSOR_WINDOW, ConsumerStatus, CursorKind,
+    FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint, LOG_CONSUMERS_MAX, LogAction, LogBatches,
     LogChanges, LogOperation, LogPage, LogPlace, LogRead, LogRequest, LogResponse, LogRetention,
-    LogScan, LogStart, LogStatus, LogWrite, Messages, Metadata, NewMessage, PackedMessage,
-    PrefixPage, PrefixRead, ProducerStatus, RetentionChange, StoredBatch, is_log_name,
-    merge_batches, message_bytes, prefix_log_name, prefix_of_log_name,
+    LogScan, LogStart, LogStatus, LogWrite, PrefixPage, PrefixRead, ProducerStatus,
+    RetentionChange, StoredBatch, prefix_log_name, prefix_of_log_name,
 };
+pub use log_name::{LOG_NAME_BYTES_MAX, is_log_name};
 pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};
 pub use page::{EventRef, EventsReply, HistoryReply, RangeReply};

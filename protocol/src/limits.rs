@@ -37,6 +37,9 @@ pub const SESSION_WINDOW: u64 = 1024;
 /// The maximum number of `If` operations in a transaction, including nested ones.
 pub const TRANSACTION_BRANCHES_MAX: u32 = 64;
 
+/// What a log operation adds to the size of its request, apart from its batch, in bytes.
+pub const LOG_OPERATION_BYTES: usize = 768;
+
 /// The maximum number of `if` operations in a transaction that appends to a log.
 pub const TRANSACTION_BRANCHES_WITH_APPENDS_MAX: u32 = 16;
 

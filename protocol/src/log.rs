@@ -1,4 +1,4 @@
-//! Logs: named sequences of messages that are stored in [batches](Batch).
+//! Logs: named sequences of messages that are stored in [batches](crate::Batch).
 
 #![deny(clippy::indexing_slicing)]
 
@@ -8,7 +8,8 @@ use crate::codec::{DecodeError, Reader, put_bytes, put_list};
 use crate::error::Error;
 use crate::frame::{self, IfNotLeader};
 use crate::kind;
-use crate::limits::Limits;
+use crate::limits::{LOG_OPERATION_BYTES, Limits};
+use crate::log_name::check_log_name;
 use crate::range::KeyRange;
 use crate::request::Origin;
 use crate::transaction::{self, Numbering, Operation};
@@ -16,24 +17,14 @@ use crate::validate::{check_length, check_read_range, require};
 
 mod action;
 mod backup;
-mod batch;
 mod fingerprint;
-mod message;
-mod name;
 mod prefix;
 mod response;
 mod stored_batch;
 
 pub use action::{CursorKind, LogAction, LogOperation, LogRetention, RetentionChange};
 pub use backup::{BackupBatch, BatchPage, LogBatches, LogChanges, LogPlace, LogScan};
-pub use batch::{
-    BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, Messages, PackedMessage,
-    merge_batches,
-};
 pub use fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
-pub use message::{AsMessage, Metadata, NewMessage, message_bytes};
-pub(crate) use name::check_log_name;
-pub use name::{LOG_NAME_BYTES_MAX, is_log_name};
 pub use prefix::{PrefixPage, PrefixRead, prefix_log_name, prefix_of_log_name};
 pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, ProducerStatus};
 pub use stored_batch::StoredBatch;
@@ -44,9 +35,6 @@ pub const LOG_CONSUMERS_MAX: u64 = 1_000;
 /// The number of a cursor's last writes that the cluster recognizes when they are sent again. A
 /// client must not have more in flight.
 pub const CURSOR_WINDOW: usize = 5;
-
-/// What a log operation adds to the size of its request, apart from its batch, in bytes.
-pub const LOG_OPERATION_BYTES: usize = 768;
 
 /// The number of log operations per request that are exempt from [`LOG_OPERATION_BYTES`]. Only
 /// their batches count toward the size limit.

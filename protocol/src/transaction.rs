@@ -10,10 +10,10 @@ use crate::error::{Error, ErrorCode};
 use crate::item::{Item, RangeItem};
 use crate::lifetime::Lifetime;
 use crate::limits::{
-    Limits, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, TRANSACTION_BRANCHES_MAX,
-    TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
+    LOG_OPERATION_BYTES, Limits, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX,
+    TRANSACTION_BRANCHES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
 };
-use crate::log::{LOG_OPERATION_BYTES, check_log_name};
+use crate::log_name::check_log_name;
 use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::validate::{check_deleted_range, check_key, check_length, check_read_range, require};

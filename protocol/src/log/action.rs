@@ -2,11 +2,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::batch::Batch;
 use super::fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
-use super::name::check_log_name;
+use crate::batch::Batch;
 use crate::codec::{DecodeError, Reader, put_bytes, put_optional};
 use crate::error::Error;
+use crate::log_name::check_log_name;
 use crate::validate::require;
 
 /// The highest offset that the head of a log can store.

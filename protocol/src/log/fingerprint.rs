@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::batch::BatchBuilder;
-use super::message::AsMessage;
+use crate::batch::{AsMessage, BatchBuilder};
 
 /// The maximum size of [`Fingerprint::source`], in bytes.
 pub const FINGERPRINT_SOURCE_BYTES_MAX: usize = 52;

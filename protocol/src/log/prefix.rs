@@ -3,10 +3,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::LogStart;
-use super::name::check_log_name;
 use super::stored_batch::StoredBatch;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::error::Error;
+use crate::log_name::check_log_name;
 use crate::validate::require;
 
 /// Follows a prefix in the name of the log that stores the prefix's consumers.

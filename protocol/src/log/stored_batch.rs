@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::batch::Batch;
+use crate::batch::Batch;
 use crate::codec::{DecodeError, Reader, put_bytes};
 
 /// A batch with its place in a log.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{Operation, Tally};
+use crate::batch::{AsMessage, BatchBuilder};
 use crate::error::Error;
 use crate::limits::TRANSACTION_BRANCHES_WITH_APPENDS_MAX;
-use crate::log::{AsMessage, BatchBuilder};
 use crate::validate::require;
 
 impl Operation {

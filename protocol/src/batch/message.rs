@@ -4,12 +4,12 @@
 //! metadata := key_length + 1 (0 for no key), key, (length, name, length, value)*
 //! ```
 //!
-//! The numbers are varints, as in a [batch](super::batch). A message with neither a key nor a header
+//! The numbers are varints, as in a [batch](super). A message with neither a key nor a header
 //! has no metadata.
 
 use bytes::Bytes;
 
-use super::batch::{BatchError, METADATA_MARKER, put_number, read_number, read_value};
+use super::{BatchError, METADATA_MARKER, put_number, read_number, read_value};
 
 /// A message that can be appended: plain bytes, a [`NewMessage`], or a message that was read.
 pub trait AsMessage {

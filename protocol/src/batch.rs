@@ -12,24 +12,28 @@
 //! milliseconds older than the batch. A producer writes one span, and a merge joins the spans of
 //! several batches.
 //!
-//! Only a batch with the flags 1 may have [metadata](super::message). No length looks like the marker
+//! Only a batch with the flags 1 may have [metadata](Metadata). No length looks like the marker
 //! before it, so a message without metadata pays nothing for that option.
 //!
 //! Invariants: a batch has a span, and a span has a message. The spans ascend without overlapping,
 //! their ages do not rise, and the last span has the distance 0 and the age 0.
 
+#![deny(clippy::indexing_slicing)]
+
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::message::{AsMessage, Metadata};
+mod message;
+
+pub use message::{AsMessage, Metadata, NewMessage, message_bytes};
 
 /// A batch of one message is at most this much longer than the message, in bytes.
 pub const BATCH_OVERHEAD_BYTES: usize = 16;
 
 const PREAMBLE: [u8; 2] = [1, 0];
 const PREAMBLE_WITH_METADATA: [u8; 2] = [1, 1];
-pub(super) const METADATA_MARKER: [u8; 2] = [0x80, 0];
+const METADATA_MARKER: [u8; 2] = [0x80, 0];
 
 /// The space for the header of a batch with one span and fewer than 2^35 messages.
 const HEADER_BYTES_MAX: usize = 10;
@@ -169,7 +173,7 @@ impl BatchBuilder {
     }
 
     /// Returns the messages with their lengths.
-    pub(super) fn packed_messages(&self) -> &[u8] {
+    pub(crate) fn packed_messages(&self) -> &[u8] {
         self.bytes.get(HEADER_BYTES_MAX..).unwrap_or_default()
     }
 
@@ -231,7 +235,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Encodes the batch without the keys and headers of its messages.
-    pub(super) fn without_metadata(&self) -> Result<Bytes, BatchError> {
+    pub(crate) fn without_metadata(&self) -> Result<Bytes, BatchError> {
         let spans = self.bytes.get(PREAMBLE.len()..self.messages_offset).unwrap_or_default();
         let (mut plain, mut offset) = ([&PREAMBLE, spans].concat(), self.messages_offset);
         for _ in 0..self.summary.count {
@@ -358,7 +362,7 @@ fn preamble(has_metadata: bool) -> Vec<u8> {
 }
 
 #[inline]
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push((number & 0x7f) as u8 | 0x80);
         number >>= 7;
@@ -367,7 +371,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 #[inline]
-pub(super) fn read_number(bytes: &[u8], offset: &mut usize) -> Result<u64, BatchError> {
+fn read_number(bytes: &[u8], offset: &mut usize) -> Result<u64, BatchError> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *bytes.get(*offset).ok_or(BatchError::Number)?;
@@ -398,7 +402,7 @@ fn read_metadata(batch: &[u8], offset: &mut usize) -> Result<Range<usize>, Batch
 }
 
 #[inline]
-pub(super) fn read_value(bytes: &[u8], offset: &mut usize) -> Result<Range<usize>, BatchError> {
+fn read_value(bytes: &[u8], offset: &mut usize) -> Result<Range<usize>, BatchError> {
     let length = usize::try_from(read_number(bytes, offset)?).ok();
     let end = length.and_then(|it| offset.checked_add(it)).filter(|end| *end <= bytes.len());
     let end = end.ok_or(BatchError::Messages)?;
