@@ -58,7 +58,7 @@ pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
 pub(crate) use fetch::Fetch;
 use fetch::Partial;
 pub(crate) use kv::KvQuery;
-pub(crate) use log::{LogQuery, LogWait};
+pub(crate) use log::LogQuery;
 pub(crate) use log_backup::BatchQuery;
 pub(crate) use log_prefix::{MergeCache, PrefixQuery};
 use page::Page;
@@ -174,6 +174,15 @@ pub(crate) enum Reply {
     NeedsLog(Box<ReadOnlyTxn>),
     /// The caller must wait for a log's next message, and then read again.
     Waits(Box<LogWait>),
+}
+
+/// A read that has found no message, and waits until one of `keys` changes after `revision`.
+#[derive(Debug)]
+pub(crate) struct LogWait {
+    pub(crate) keys: KeyRange,
+    pub(crate) revision: u64,
+    /// The read that follows the wait.
+    pub(crate) read: Query,
 }
 
 /// What the steps under one state lock require of the node.
@@ -599,6 +608,11 @@ fn item_ref<'a>(item: &StoredItem<'_>, value: &'a [u8]) -> ItemRef<'a> {
 /// Returns the fetch after which a paused transaction's reply continues.
 fn fetch_for_transaction(record: TxnRecord, missing: page::MissingValues) -> Box<Fetch> {
     Fetch::new(Partial::Transaction(record), missing)
+}
+
+/// Returns the fetch after which a read of a prefix continues.
+fn fetch_for_prefix(query: Box<PrefixQuery>, missing: page::MissingValues) -> Box<Fetch> {
+    Fetch::new(Partial::Prefix(query), missing)
 }
 
 #[cfg(test)]

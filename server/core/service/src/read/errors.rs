@@ -4,7 +4,7 @@ use protocol::{
     Certainty, Error, ErrorCode, LOG_CONSUMERS_MAX, RANGE_PAGE_BYTES_MAX, TRANSACTION_KEYS_MAX,
     TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
-use state::{AbortReason, RevisionError};
+use state::{AbortReason, RevisionError, State};
 
 /// Returns the client's error for a failed read. If the read built the results of a write that was
 /// `applied` at a revision, the error states that the write has taken effect.
@@ -154,4 +154,16 @@ fn reply_too_large(operation: u32) -> Error {
          page only the keys that it returned"
     );
     Error::not_done(ErrorCode::TooLarge, message)
+}
+
+/// Returns the error for a position that the cluster has not reached. Later messages could get lower
+/// positions, and the reader would drop them.
+pub(super) fn future_position(state: &State, position: u64) -> Option<Error> {
+    let counter = state.grants().max(state.revision());
+    (position > counter + 1).then(|| {
+        let message = format!(
+            "position {position} is in the future; the cluster has assigned positions up to {counter}"
+        );
+        Error::not_done(ErrorCode::FutureRevision, message)
+    })
 }

@@ -6,28 +6,19 @@ use protocol::{
     StoredBatch,
 };
 use state::mutant::{self, Mutant};
-use state::{AbortReason, ApplyBudget, LogView, RELEASE_0_2_LEVEL, State, log_tail_keys};
+use state::{AbortReason, ApplyBudget, LogView, RELEASE_0_2_LEVEL, log_tail_keys};
 
-use super::errors::{abort_error, restoring_error};
+use super::errors::{abort_error, future_position, restoring_error};
 use super::fetch::{Fetch, Partial};
 use super::log_page::{UnfinishedPage, missed, missed_forgotten, missed_since};
 use super::page::Page;
-use super::{Query, Reply, STEP_COST_MAX, Step, View};
+use super::{LogWait, Query, Reply, STEP_COST_MAX, Step, View};
 use crate::api::op_result::OpResult;
 
 /// A page of a list takes no further log once it has this size. One log takes less than 300 KiB.
 const LIST_BYTES_MAX: usize = 256 << 10;
 /// The work of one log or one consumer in a list, in the unit of [`STEP_COST_MAX`].
 const STATUS_COST: usize = 8;
-
-/// A read that has found no message, and waits until one of `keys` changes after `revision`.
-#[derive(Debug)]
-pub(crate) struct LogWait {
-    pub(crate) keys: KeyRange,
-    pub(crate) revision: u64,
-    /// The read that follows the wait.
-    pub(crate) read: Query,
-}
 
 /// A query that describes logs without reading their messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -177,16 +168,4 @@ impl View<'_> {
         };
         position > 1 && position <= self.state.log_horizon() && log.is_none_or(precedes)
     }
-}
-
-/// Returns the error for a position that the cluster has not reached. Later messages could get lower
-/// positions, and the reader would drop them.
-pub(super) fn future_position(state: &State, position: u64) -> Option<Error> {
-    let counter = state.grants().max(state.revision());
-    (position > counter + 1).then(|| {
-        let message = format!(
-            "position {position} is in the future; the cluster has assigned positions up to {counter}"
-        );
-        Error::not_done(ErrorCode::FutureRevision, message)
-    })
 }

@@ -17,11 +17,9 @@ use self::load::Load;
 use self::merge::Merge;
 use self::token::Token;
 use self::window::Window;
-use super::errors::abort_error;
-use super::fetch::{Fetch, Partial};
-use super::log::{LogWait, future_position};
+use super::errors::{abort_error, future_position};
 use super::page::Page;
-use super::{Query, Reply, STEP_COST_MAX, Step, Usage, View};
+use super::{LogWait, Query, Reply, STEP_COST_MAX, Step, Usage, View, fetch_for_prefix};
 use crate::api::op_result::OpResult;
 
 mod cache;
@@ -191,7 +189,7 @@ impl View<'_> {
         query.reading = Some(reading);
         Ok(match size.into_missing(self.reader) {
             None => query.end_round()?.map(Reply::Result),
-            Some(missing) => Step::NeedsValues(Fetch::new(Partial::Prefix(query), missing)),
+            Some(missing) => Step::NeedsValues(fetch_for_prefix(query, missing)),
         })
     }
 }
