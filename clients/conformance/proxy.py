@@ -84,6 +84,8 @@ class Connection:
         self.client = client
         self.is_silent = False
         """Whether the proxy drops all traffic in both directions, including the close of the connection."""
+        self.setup_seconds = 0.0
+        """How long the proxy took to connect to the node. The client's handshake has waited that long already."""
         self.unanswered: dict[int, Request] = {}
         self.streams: set[int] = set()
         """The IDs of the watch streams that have had their first reply and were neither cancelled nor ended."""
@@ -262,7 +264,9 @@ class Proxy:
             self._break(connection, self._faults[node])
         try:
             host, port = self._nodes[node].split(":")
+            accepted_at = time.monotonic()
             node_reader, node_writer = await asyncio.open_connection(host, int(port))
+            connection.setup_seconds = time.monotonic() - accepted_at
             replies = asyncio.ensure_future(self._forward_replies(connection, node_reader))
             try:
                 await self._forward_requests(connection, reader, node_writer)
@@ -300,7 +304,8 @@ class Proxy:
                     connection.client.write(refusal)
                     return
                 data = _limit_version(data, self.version_max)
-            connection.unanswered[frame.request_id] = Request(name, time.monotonic(), opens_stream)
+            sent_at = time.monotonic() - (connection.setup_seconds if name == "hello" else 0)
+            connection.unanswered[frame.request_id] = Request(name, sent_at, opens_stream)
             node.write(data)
 
     async def _forward_replies(self, connection: Connection, node: asyncio.StreamReader) -> None:
