@@ -15,6 +15,10 @@
 //! Only a batch with the flags 1 may have [metadata](Metadata). No length looks like the marker
 //! before it, so a message without metadata pays nothing for that option.
 //!
+//! A batch with the flags 2 has one span, and instead of its messages the
+//! [record batch](RecordsHeader) of a Kafka producer. Only backups receive such a batch: a node
+//! converts it for every reader.
+//!
 //! Invariants: a batch has a span, and a span has a message. The spans ascend without overlapping,
 //! their ages do not rise, and the last span has the distance 0 and the age 0.
 
@@ -25,14 +29,17 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 
 mod message;
+mod records;
 
 pub use message::{AsMessage, Metadata, NewMessage, message_bytes};
+pub use records::RecordsHeader;
 
 /// A batch of one message is at most this much longer than the message, in bytes.
 pub const BATCH_OVERHEAD_BYTES: usize = 16;
 
 const PREAMBLE: [u8; 2] = [1, 0];
 const PREAMBLE_WITH_METADATA: [u8; 2] = [1, 1];
+const PREAMBLE_WITH_RECORDS: [u8; 2] = [1, 2];
 const METADATA_MARKER: [u8; 2] = [0x80, 0];
 
 /// The space for the header of a batch with one span and fewer than 2^35 messages.
@@ -192,7 +199,7 @@ impl BatchBuilder {
 impl<'a> Batch<'a> {
     /// Validates the spans of a batch. [`Batch::check`] validates its messages.
     pub fn open(bytes: &'a [u8]) -> Result<Batch<'a>, BatchError> {
-        if !bytes.starts_with(&PREAMBLE) && !Batch::has_metadata(bytes) {
+        if !bytes.starts_with(&PREAMBLE) && !Batch::is_extended(bytes) {
             return Err(BatchError::Version);
         }
         let mut offset = PREAMBLE.len();
@@ -212,10 +219,43 @@ impl<'a> Batch<'a> {
         if !previous.is_some_and(|last| last.distance == 0 && last.age == 0) {
             return Err(BatchError::Spans);
         }
-        if summary.count > (bytes.len() - offset) as u64 {
-            return Err(BatchError::Messages);
-        }
-        Ok(Batch { bytes, summary, spans_offset, messages_offset: offset })
+        let batch = Batch { bytes, summary, spans_offset, messages_offset: offset };
+        let has_its_count = match batch.records() {
+            Some(records) => {
+                let count = RecordsHeader::read(records).map(|header| header.count.into());
+                spans == 1 && count == Some(summary.count)
+            }
+            None => summary.count <= (bytes.len() - offset) as u64,
+        };
+        if has_its_count { Ok(batch) } else { Err(BatchError::Messages) }
+    }
+
+    /// Encodes a batch that holds the record batch `records`, which has `count` records.
+    pub fn of_records(records: &[u8], count: u32) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(HEADER_BYTES_MAX + records.len());
+        bytes.extend_from_slice(&PREAMBLE_WITH_RECORDS);
+        put_number(&mut bytes, 1);
+        Span { distance: 0, count: count.into(), age: 0 }.write(&mut bytes);
+        bytes.extend_from_slice(records);
+        bytes
+    }
+
+    /// Returns the record batch of a Kafka producer, if the batch holds one instead of messages.
+    #[inline]
+    pub fn records(&self) -> Option<&'a [u8]> {
+        self.bytes.get(self.messages_offset..).filter(|_| Batch::has_records(self.bytes))
+    }
+
+    /// Returns whether an encoded batch holds a [record batch](Batch::records).
+    #[inline]
+    pub fn has_records(bytes: &[u8]) -> bool {
+        bytes.starts_with(&PREAMBLE_WITH_RECORDS)
+    }
+
+    /// Returns whether an encoded batch has flags that protocol version 10 lacks.
+    #[inline]
+    pub fn is_extended(bytes: &[u8]) -> bool {
+        Batch::has_metadata(bytes) || Batch::has_records(bytes)
     }
 
     /// Returns whether the messages of an encoded batch may have keys or headers.
@@ -224,8 +264,12 @@ impl<'a> Batch<'a> {
         bytes.starts_with(&PREAMBLE_WITH_METADATA)
     }
 
-    /// Checks that the messages are well-formed, and fill the rest of the batch.
+    /// Checks that the messages are well-formed, and fill the rest of the batch. Fails for a
+    /// [record batch](Batch::records).
     pub fn check(&self) -> Result<(), BatchError> {
+        if Batch::has_records(self.bytes) {
+            return Err(BatchError::Version);
+        }
         let mut offset = self.messages_offset;
         for _ in 0..self.summary.count {
             read_metadata(self.bytes, &mut offset)?;
@@ -296,6 +340,9 @@ impl Messages {
             return if is_complete { Ok(None) } else { Err(BatchError::Messages) };
         }
         if self.span.count == 0 {
+            if Batch::has_records(batch) {
+                return Err(BatchError::Version);
+            }
             self.span = Span::read(batch, &mut self.span_offset)?;
         }
         let position = self.span.extent().and_then(|extent| self.position.checked_sub(extent));
@@ -339,6 +386,9 @@ pub fn merge_batches(batches: &[(u64, u64, &[u8])]) -> Result<Bytes, BatchError>
     let (mut span_count, mut spans, mut messages) = (0, Vec::new(), Vec::new());
     for &(position, time_ms, bytes) in batches {
         let batch = Batch::open(bytes)?;
+        if batch.records().is_some() {
+            return Err(BatchError::Version);
+        }
         let below = |last: u64, own: u64, more: u64| {
             last.checked_sub(own).and_then(|it| it.checked_add(more)).ok_or(BatchError::Spans)
         };

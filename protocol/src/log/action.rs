@@ -205,7 +205,7 @@ impl LogAction {
                 | LogAction::OpenAt { .. }
                 | LogAction::BeginRestoreAt { .. }
         );
-        if is_new || self.batch().is_some_and(|it| Batch::has_metadata(it)) { 11 } else { 10 }
+        if is_new || self.batch().is_some_and(|it| Batch::is_extended(it)) { 11 } else { 10 }
     }
 }
 

@@ -1,0 +1,57 @@
+//! The header of a record batch in Kafka's format 2, which a log stores as its producer sent it.
+//!
+//! ```text
+//! header := base_offset: i64, length: i32, leader_epoch: i32, magic: i8 (2), checksum: u32,
+//!           attributes: i16, last_offset_delta: i32, base_timestamp: i64, max_timestamp: i64,
+//!           producer: i64, producer_epoch: i16, base_sequence: i32, count: i32
+//! ```
+//!
+//! The numbers are big-endian. The stored base offset and leader epoch have no meaning.
+
+use bytes::Buf;
+
+/// The fields of a record batch's header that decide how the cluster stores it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecordsHeader {
+    /// The compression codec, the type of the timestamps, and the flags of transactions.
+    pub attributes: u16,
+    /// The number of records, from 1 to [`RecordsHeader::COUNT_MAX`].
+    pub count: u32,
+    /// The timestamp to which those of the records are relative.
+    pub base_timestamp: i64,
+    /// The highest timestamp of a record, in milliseconds since the Unix epoch.
+    pub max_timestamp: i64,
+    /// The ID of an idempotent producer, or a negative number.
+    pub producer: i64,
+    /// The producer's epoch.
+    pub producer_epoch: i16,
+    /// The producer's sequence number of the first record.
+    pub base_sequence: i32,
+}
+
+impl RecordsHeader {
+    /// The size of the header.
+    pub const BYTES: usize = 61;
+    /// The offset of the attributes, from which on the checksum covers the batch.
+    pub const ATTRIBUTES_OFFSET: usize = 21;
+    /// The maximum number of records in a batch.
+    pub const COUNT_MAX: u32 = (1 << 22) - 1;
+
+    /// Reads the header of a record batch. Returns `None` if it is truncated, or if its count is out
+    /// of range or disagrees with its last offset.
+    pub fn read(records: &[u8]) -> Option<RecordsHeader> {
+        let mut rest = records.get(RecordsHeader::ATTRIBUTES_OFFSET..RecordsHeader::BYTES)?;
+        let (attributes, last_offset_delta) = (rest.get_u16(), rest.get_u32());
+        let header = RecordsHeader {
+            attributes,
+            base_timestamp: rest.get_i64(),
+            max_timestamp: rest.get_i64(),
+            producer: rest.get_i64(),
+            producer_epoch: rest.get_i16(),
+            base_sequence: rest.get_i32(),
+            count: rest.get_u32(),
+        };
+        let is_dense = header.count.checked_sub(1) == Some(last_offset_delta);
+        (is_dense && header.count <= RecordsHeader::COUNT_MAX).then_some(header)
+    }
+}
