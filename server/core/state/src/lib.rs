@@ -61,6 +61,7 @@ mod session_key;
 mod snapshot;
 mod source;
 mod store;
+mod topic_names;
 mod transaction;
 mod tuning;
 mod value;
@@ -129,7 +130,7 @@ pub use mutant;
 pub use operation::{
     ConditionRef, LocatedOperation, LogOpcode, LogOperation, OPERATION_HEADER_BYTES, Operation,
     OperationWriter, Operations, PageCheck, TRANSACTION_DEPTH_MAX, encode_log_write,
-    encode_operations,
+    encode_operations, encode_records_append,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
 pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};
@@ -147,6 +148,7 @@ pub use session::SessionView;
 pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, View, ViewProgress};
 pub use source::EntrySource;
 pub use store::{Order, RevisionError, ScannedKey};
+pub use topic_names::{TOPIC_RECORDS, topic_record_name};
 pub use transaction::sequential_key;
 pub use tuning::StateTuning;
 pub use value::ValueRef;

@@ -20,6 +20,7 @@ use crate::store::Store;
 use crate::value::{Stored, ValueRef};
 
 mod batch_keys;
+mod offsets;
 mod progress;
 
 pub use progress::{Loss, PrefixReader};

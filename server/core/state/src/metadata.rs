@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::hash::{Domain, ItemHash};
-use crate::level::{CAPACITY_LEVEL, LEASE_LEVEL, PRIORITY_LEVEL};
+use crate::level::{CAPACITY_LEVEL, LEASE_LEVEL, PRIORITY_LEVEL, RELEASE_0_2_LEVEL};
 
 /// The maximum number of metadata records.
 pub const METADATA_RECORDS_MAX: usize = 1_000;
@@ -32,11 +32,13 @@ pub enum MetadataKind {
     Priority = 7,
     /// The limits on the history that a member has announced. Requires [`CAPACITY_LEVEL`].
     Retention = 8,
+    /// The address at which Kafka clients reach a member. Requires [`RELEASE_0_2_LEVEL`].
+    KafkaAddress = 9,
 }
 
 impl MetadataKind {
     /// All kinds, in ascending order.
-    pub const ALL: [MetadataKind; 8] = [
+    pub const ALL: [MetadataKind; 9] = [
         MetadataKind::Attributes,
         MetadataKind::PeerUrls,
         MetadataKind::Reservation,
@@ -45,6 +47,7 @@ impl MetadataKind {
         MetadataKind::CorruptAlarm,
         MetadataKind::Priority,
         MetadataKind::Retention,
+        MetadataKind::KafkaAddress,
     ];
 
     /// Returns the lowest feature level that allows records of this kind.
@@ -58,6 +61,7 @@ impl MetadataKind {
             | MetadataKind::CorruptAlarm => LEASE_LEVEL,
             MetadataKind::Priority => PRIORITY_LEVEL,
             MetadataKind::Retention => CAPACITY_LEVEL,
+            MetadataKind::KafkaAddress => RELEASE_0_2_LEVEL,
         }
     }
 
@@ -71,7 +75,8 @@ impl MetadataKind {
             | MetadataKind::Reservation
             | MetadataKind::Retired
             | MetadataKind::Priority
-            | MetadataKind::Retention => false,
+            | MetadataKind::Retention
+            | MetadataKind::KafkaAddress => false,
         }
     }
 

@@ -277,17 +277,20 @@ pub enum AbortReason {
     BadPosition = 21,
     /// A trim or a move names a position that the cluster has not reached.
     FuturePosition = 22,
-    /// The log was deleted or restored after its producer without a name was opened.
+    /// The log was deleted or restored after its producer without a name was opened, or does not
+    /// exist for a Kafka producer.
     LogReplaced = 23,
     /// An `if` compares a key as a counter, and its value is not an integer.
     BranchOnNonNumber = 24,
     /// The transaction changes a key, and a read without a limit does not fit into its reply.
     ReplyTooLarge = 25,
+    /// The log is a partition of a topic, and can only be deleted with that topic.
+    LogIsPartition = 26,
 }
 
 impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [AbortReason; 26] = [
+    const ALL: [AbortReason; 27] = [
         AbortReason::ConditionFailed,
         AbortReason::NotHolder,
         AbortReason::NotANumber,
@@ -314,6 +317,7 @@ impl AbortReason {
         AbortReason::LogReplaced,
         AbortReason::BranchOnNonNumber,
         AbortReason::ReplyTooLarge,
+        AbortReason::LogIsPartition,
     ];
 
     /// Returns whether the client should send the same request again. A session does not cache such

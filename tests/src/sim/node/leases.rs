@@ -54,7 +54,9 @@ impl Node {
 /// the metadata, so the simulator's comparison of node states notices if a restart or a snapshot
 /// loses the change.
 fn metadata_change(random: &mut Random) -> Input {
-    let key = MetadataKey { kind: *random.pick(&MetadataKind::ALL), node: random.below(3) };
+    // The last kind is as opaque as the first, but needs the highest feature level.
+    let [kinds @ .., _] = MetadataKind::ALL;
+    let key = MetadataKey { kind: *random.pick(&kinds), node: random.below(3) };
     let value = random.below(1_000).to_le_bytes();
     let changes =
         [MetadataChange::Put(&value[..]), MetadataChange::Create(&value), MetadataChange::Delete];

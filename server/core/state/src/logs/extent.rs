@@ -64,6 +64,8 @@ pub(super) struct Summary {
     pub(super) batches: u32,
     /// The number of messages after the last gap.
     pub(super) contiguous: u32,
+    /// The highest [timestamp](NewBatch::timestamp_ms) of a batch.
+    pub(super) timestamp_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -111,6 +113,8 @@ pub(crate) struct NewBatch<'a> {
     /// The positions of the messages if the batch has several spans. Empty for one span, and for a
     /// merged batch of release 0.1.6 that is converted without being read.
     pub(crate) spans: &'a [RangeInclusive<u64>],
+    /// The highest timestamp that a Kafka producer has given to a record, or else the batch's time.
+    pub(crate) timestamp_ms: u64,
 }
 
 impl NewBatch<'_> {
@@ -161,7 +165,7 @@ impl Extent {
     ///
     /// Requires: the extent is new, or [has room](Extent::has_room).
     pub(super) fn push(&mut self, batch: NewBatch<'_>, revision: u64) {
-        let NewBatch { position, mark, value, spans } = batch;
+        let NewBatch { position, mark, value, spans, timestamp_ms } = batch;
         let (it, whole) = (&mut self.summary, mark.first..=position);
         for span in if spans.is_empty() { std::slice::from_ref(&whole) } else { spans } {
             if *span.start() > it.last + 1 {
@@ -176,6 +180,7 @@ impl Extent {
         it.checksum = it.checksum.wrapping_add(batch_hash(&info, value.bytes(), value.checksum()));
         (it.last_ms, it.last_revision) = (time_ms, revision);
         (it.messages_end, it.bytes_end) = (messages_end, bytes_end);
+        it.timestamp_ms = it.timestamp_ms.max(timestamp_ms);
         it.messages += messages;
         it.bytes += mark.bytes;
         it.batches += 1;
@@ -201,8 +206,13 @@ impl Extent {
     pub(super) fn split(&self, position: u64, revision: u64) -> Option<[Extent; 2]> {
         let mut parts = [None::<Extent>, None];
         for (info, mark, value) in self.batches_from(0) {
-            let batch =
-                NewBatch { position: info.position, mark, value: value.clone(), spans: &[] };
+            let batch = NewBatch {
+                position: info.position,
+                mark,
+                value: value.clone(),
+                spans: &[],
+                timestamp_ms: self.timestamp_ms().min(info.time_ms),
+            };
             match &mut parts[usize::from(info.position > position)] {
                 Some(part) => part.push(batch, info.revision),
                 none => *none = Some(Extent::new(batch, info.revision)),
@@ -211,6 +221,8 @@ impl Extent {
         let [Some(mut before), Some(mut after)] = parts else { return None };
         before.summary.closed_revision = revision;
         after.summary.closed_revision = self.summary.closed_revision;
+        // The timestamps of single batches are unknown, so the retained part keeps the upper bound.
+        after.summary.timestamp_ms = self.timestamp_ms();
         Some([before, after])
     }
 
@@ -248,6 +260,11 @@ impl Extent {
     /// Returns the time of the first batch.
     pub(crate) fn first_time_ms(&self) -> u64 {
         self.summary.first_ms
+    }
+
+    /// Returns an upper bound on the timestamps that Kafka's consumers see in the extent.
+    pub(crate) fn timestamp_ms(&self) -> u64 {
+        self.summary.timestamp_ms
     }
 
     /// Describes the extent as if it were one batch.
@@ -327,7 +344,8 @@ impl Extent {
     /// Hashes the replicated part. `log` has absorbed the log's name and ID.
     pub(super) fn hash(&self, log: ItemHash) -> u128 {
         let gaps = if self.gaps.is_empty() { 0 } else { engine::crc(&self.gaps) };
-        log.words(self.summary.to_words()).word(gaps.into()).finish()
+        let hash = log.words(self.summary.to_words()).word(gaps.into());
+        self.summary.own_timestamp_ms().into_iter().fold(hash, ItemHash::word).finish()
     }
 
     /// Returns whether the local part matches the replicated part.
@@ -403,6 +421,12 @@ impl Extent {
 impl Summary {
     pub(super) const WORDS: usize = 12;
 
+    /// Returns the highest timestamp, unless it is the time of the last batch, as in a native log.
+    pub(super) fn own_timestamp_ms(self) -> Option<u64> {
+        (self.timestamp_ms != self.last_ms).then_some(self.timestamp_ms)
+    }
+
+    /// Returns all numbers except for the [timestamp](Summary::own_timestamp_ms).
     pub(super) fn to_words(self) -> [u64; Summary::WORDS] {
         let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
         [
@@ -441,6 +465,7 @@ impl Summary {
             bytes,
             batches,
             contiguous,
+            timestamp_ms: last_ms,
         }
     }
 }

@@ -184,7 +184,7 @@ fn decode<'a>(
         for number in [&mut info.position, &mut info.time_ms, &mut info.revision] {
             *number = number.wrapping_add(varint(reader)?);
         }
-        info.messages = length_u32(length(reader, packed.len())?);
+        info.messages = length_u32(length(reader, u32::MAX as usize)?);
         info.end_offset = info.end_offset.wrapping_add(info.messages.into());
         let bytes = length(reader, packed.len())?;
         take(info, reader.take(bytes).ok_or(LENGTH_MISMATCH)?);

@@ -33,6 +33,8 @@ const NUMBER_MAX: u64 = u64::MAX >> 1;
 const IS_PACKED: u32 = 1;
 /// The receiver of the snapshot has the extent, and the record has no values.
 const IS_REUSED: u32 = 2;
+/// The highest timestamp follows the gaps.
+const HAS_TIMESTAMP: u32 = 4;
 
 /// A record of one log.
 #[derive(Clone, Copy)]
@@ -131,7 +133,7 @@ impl Record<'_> {
         match self {
             Record::Log => size_of_val(&log.identity.to_words()) + log.name.as_slice().len(),
             Record::Producer(producer) => size_of_val(&producer.to_words()),
-            Record::Extent(extent) => EXTENT_HEADER_BYTES + extent.gaps.len(),
+            Record::Extent(extent) => extent.header_bytes(),
         }
     }
 
@@ -231,7 +233,7 @@ impl Extent {
     /// Returns the size of the record in a snapshot that embeds its values.
     pub(crate) fn snapshot_bytes(&self) -> usize {
         let embedded = |value: &Stored| value_header_bytes(self) + value.bytes() as usize;
-        EXTENT_HEADER_BYTES + self.gaps.len() + self.values().map(embedded).sum::<usize>()
+        self.header_bytes() + self.values().map(embedded).sum::<usize>()
     }
 
     /// Appends the record for a receiver that has the extent.
@@ -262,11 +264,15 @@ impl Extent {
     /// Decodes an untrusted record, and verifies its values against its summary.
     pub(crate) fn decode(record: &[u8], large: LargeValues) -> Result<Received<'_>, Problem> {
         let reader = &mut Cursor::new(record);
-        let summary = Summary::from_words(read_words(reader)?);
+        let mut summary = Summary::from_words(read_words(reader)?);
         let [flags, gaps_bytes] = read_numbers(reader)?;
         let gaps = reader.take(gaps_bytes as usize).ok_or(LENGTH_MISMATCH)?.to_vec();
+        if flags & HAS_TIMESTAMP != 0 {
+            [summary.timestamp_ms] = read_words(reader)?;
+        }
         let is_reused = flags & IS_REUSED != 0 && large == LargeValues::Embedded;
-        if !summary.is_plausible() || flags & !IS_PACKED != if is_reused { IS_REUSED } else { 0 } {
+        let expected = summary.flags() | if is_reused { IS_REUSED } else { 0 };
+        if !summary.is_plausible() || flags & !IS_PACKED != expected {
             return Err("its summary or its flags are invalid");
         }
         let storage = Storage::Batches(SmallVec::new());
@@ -311,9 +317,15 @@ impl Extent {
 
     fn encode_header(&self, flags: u32, out: &mut Vec<u8>) {
         put_words(self.summary.to_words(), out);
-        let flags = flags | if self.is_packed() { IS_PACKED } else { 0 };
+        let flags = flags | self.summary.flags() | if self.is_packed() { IS_PACKED } else { 0 };
         put_numbers([flags, length_u32(self.gaps.len())], out);
         out.extend_from_slice(&self.gaps);
+        out.extend(self.summary.own_timestamp_ms().into_iter().flat_map(u64::to_le_bytes));
+    }
+
+    fn header_bytes(&self) -> usize {
+        let timestamp_bytes = self.summary.own_timestamp_ms().map_or(0, |it| size_of_val(&it));
+        EXTENT_HEADER_BYTES + self.gaps.len() + timestamp_bytes
     }
 
     fn has_valid_values(&self) -> bool {
@@ -323,6 +335,10 @@ impl Extent {
 }
 
 impl Summary {
+    fn flags(&self) -> u32 {
+        self.own_timestamp_ms().map_or(0, |_| HAS_TIMESTAMP)
+    }
+
     fn is_plausible(&self) -> bool {
         [1, self.first, self.last, NUMBER_MAX].is_sorted()
             && self.first_ms <= self.last_ms

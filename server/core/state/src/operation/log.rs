@@ -26,7 +26,8 @@ pub struct LogOperation<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogOpcode {
     /// Adds a batch, whose position the leader assigns. Arguments: 1 and the required last
-    /// position, or zeros; then the operation's number in a native transaction.
+    /// position, or zeros; then the operation's number in a native transaction. For a record batch,
+    /// the second argument is 1 if an unknown producer may start at any sequence number.
     Append = 0,
     /// Starts a new epoch of a cursor.
     Open = 1,
@@ -234,7 +235,7 @@ impl<'a> Operations<'a> {
     pub(super) fn has_logs_of_release_0_2(self) -> bool {
         let is_new = |it: LogOperation<'_>| {
             it.number() > 0
-                || it.opcode != LogOpcode::SaveFingerprint && Batch::has_metadata(it.value)
+                || it.opcode != LogOpcode::SaveFingerprint && Batch::is_extended(it.value)
         };
         !self.has_leading_logs() || self.log_operations().any(is_new)
     }

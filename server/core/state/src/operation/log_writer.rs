@@ -105,3 +105,11 @@ pub fn encode_log_write(request: &LogWrite) -> Bytes {
     writer.write_log_request(request);
     writer.finish()
 }
+
+/// Encodes the append of a batch that holds a [record batch](protocol::Batch::records). If
+/// `may_resume`, a producer that the log does not know may start at any sequence number.
+pub fn encode_records_append(log: &[u8], batch: &[u8], may_resume: bool) -> Bytes {
+    let mut writer = OperationWriter::default();
+    writer.write_log(LogOpcode::Append, &LogKeys(log).batch(0), batch, [0, may_resume.into(), 0]);
+    writer.finish()
+}

@@ -8,7 +8,7 @@
 //! - An operation that deletes many keys does so last, and may pause. When it is executed again, it
 //!   changes nothing before that delete.
 
-use protocol::{Batch, Expiry, LogRetention, RetentionChange};
+use protocol::{Batch, Expiry, LogRetention, RecordsHeader, RetentionChange};
 
 use engine::bytes_reader::length_u32;
 use engine::tree::Hint;
@@ -29,6 +29,7 @@ use crate::store::Store;
 mod batch_keys;
 mod cursors;
 mod deletion;
+mod records;
 
 pub(crate) use batch_keys::CONVERTED_BATCHES_MAX;
 pub(crate) use cursors::{advanced_cursor, repeated_advance};
@@ -208,6 +209,9 @@ impl Execution<'_, '_> {
         operation: &LogOperation<'_>,
         stored: Option<Head>,
     ) -> Executed {
+        if Batch::has_records(operation.value) {
+            return self.append_records(placed, operation, stored);
+        }
         let (log, [has_last, last, _]) = (operation.log(), operation.arguments);
         let head = self.create_log(log, stored)?;
         if has_last != 0 && LogView::with_head(self.edit.store(), log, head).last() != last {
@@ -244,7 +248,7 @@ impl Execution<'_, '_> {
             messages_end: before.messages_end.saturating_add(count),
             bytes_end: before.bytes_end.saturating_add(bytes.into()),
             group: 0,
-            messages: u32::try_from(count).expect("a message takes at least one byte"),
+            messages: u32::try_from(count).expect("a batch has fewer than 2^32 messages"),
             bytes,
         };
         let value = self.new_value(placed, operation.value);
@@ -254,7 +258,11 @@ impl Execution<'_, '_> {
         let has_gaps = batch.summary().extent >= count;
         let spans: Vec<_> = batch.span_positions(position).filter(|_| has_gaps).collect();
         let revision = self.edit.revision();
-        let batch = NewBatch { position, mark, value: value.to_stored(), spans: &spans };
+        let header = batch.records().and_then(RecordsHeader::read);
+        let timestamp_ms =
+            header.map_or(mark.time_ms, |it| it.max_timestamp.max(0).cast_unsigned());
+        let batch =
+            NewBatch { position, mark, value: value.to_stored(), spans: &spans, timestamp_ms };
         self.edit.logs().append(log, head, batch, revision);
         self.edit.take_revision();
         Ok(first)

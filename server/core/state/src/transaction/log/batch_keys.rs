@@ -92,6 +92,7 @@ impl Execution<'_, '_> {
             mark: it.mark,
             value: item.value.clone(),
             spans: &[],
+            timestamp_ms: it.mark.time_ms,
         });
         let (mut batches, mut bytes) = (Vec::new(), 0);
         while batches.len() < batches_max

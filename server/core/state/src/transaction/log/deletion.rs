@@ -16,9 +16,10 @@ use crate::budget::Progress;
 use crate::keys::DeleteSet;
 use crate::log_format::{Cursor, Head, LOG_KEYS, LogKeys, MarkerQueue, horizon_key, parse_queued};
 use crate::log_view::{LogView, log_horizon};
-use crate::operation::LocatedOperation;
+use crate::operation::{LocatedOperation, LogOpcode};
 use crate::outcome::AbortReason;
 use crate::rbac::RESERVED_KEYS;
+use crate::topic_names::{topic_of_partition, topic_record_name};
 
 /// The limit of each queue of deleted logs.
 const DELETED_MARKERS_MAX: u64 = 1_000;
@@ -38,6 +39,9 @@ impl Execution<'_, '_> {
         if let Some(view) = self.view(log).filter(LogView::exists) {
             if keeps_available && !view.is_restoring() {
                 return Err(AbortReason::LogExists);
+            }
+            if self.is_protected_partition(log) {
+                return Err(AbortReason::LogIsPartition);
             }
             let (due_ms, head) = (view.timer_ms(), view.head_from(u64::MAX));
             let Head { deleted, deleted_ms, .. } = head;
@@ -63,6 +67,15 @@ impl Execution<'_, '_> {
             self.delete_unused_root();
         }
         Ok(progress)
+    }
+
+    /// Returns whether the log is a partition of a topic, and no restore is about to replace it.
+    fn is_protected_partition(&self, log: LogKeys<'_>) -> bool {
+        let record = topic_of_partition(log.0).map(topic_record_name);
+        let mut operations = self.transaction.operations.log_operations();
+        self.has_level_13()
+            && record.is_some_and(|it| self.view(LogKeys(&it)).is_some_and(|it| it.exists()))
+            && !operations.any(|it| it.opcode == LogOpcode::BeginRestore && it.name() == log.0)
     }
 
     /// Records the last position of a deleted log for each of its prefixes that has consumers. They

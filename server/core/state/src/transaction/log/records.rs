@@ -1,0 +1,113 @@
+//! Appends the record batch of a Kafka producer, once and in the producer's order.
+//!
+//! An idempotent producer is a [`Producer`] of the log, whose cursor has another meaning:
+//!
+//! | Field | Holds |
+//! | --- | --- |
+//! | `epoch` | The producer's ID with the highest bit set, which no revision has |
+//! | `sequence` | The producer's epoch |
+//! | `progress` | The sequence number of its next record |
+//! | `positions` | Its last batches, newest first: the count above the low bits of the offset |
+
+use protocol::{Batch, RecordsHeader};
+
+use super::{Executed, Execution};
+use crate::log_format::{Cursor, Head};
+use crate::log_view::LogView;
+use crate::logs::Producer;
+use crate::operation::{LocatedOperation, LogOperation};
+use crate::outcome::AbortReason;
+
+/// How long a log remembers an idempotent producer after its last batch.
+const PRODUCER_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+const KAFKA_PRODUCER: u64 = 1 << 63;
+/// Sequence numbers wrap around at 2^31.
+const SEQUENCE_MASK: u64 = (1 << 31) - 1;
+/// A log gets far fewer than 2^42 messages within [`PRODUCER_TTL_MS`], so these bits identify one.
+const OFFSET_BITS: u32 = 42;
+const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
+
+const _: () = assert!((RecordsHeader::COUNT_MAX as u64) < 1 << (u64::BITS - OFFSET_BITS));
+
+/// What a batch is to its producer's cursor.
+enum Order {
+    /// The batch continues this cursor.
+    Next(Cursor),
+    /// The log has the batch at an offset with these low bits.
+    Repeated(u64),
+}
+
+impl Execution<'_, '_> {
+    /// Reports the offset of the first record instead of its position.
+    pub(super) fn append_records(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        operation: &LogOperation<'_>,
+        stored: Option<Head>,
+    ) -> Executed {
+        // An append must not bring back a partition of a deleted topic.
+        let head = stored.filter(|head| !head.is_marker).ok_or(AbortReason::LogReplaced)?;
+        if head.is_restoring {
+            return Err(AbortReason::LogRestoring);
+        }
+        let (log, [_, may_resume, _]) = (operation.log(), operation.arguments);
+        let head = self.convert_for_append(log, head);
+        if !head.is_converted {
+            return Err(AbortReason::LogBusy);
+        }
+        let records = Batch::open(operation.value).ok().and_then(|batch| batch.records());
+        let header = records.and_then(RecordsHeader::read).expect("the operation is valid");
+        let view = LogView::with_head(self.edit.store(), log, head);
+        let offset = view.end_offset();
+        if let Ok(id) = u64::try_from(header.producer).map(|id| id | KAFKA_PRODUCER) {
+            let known = view.producer(id).map(|producer| producer.cursor);
+            let mut cursor = match order(known, &header, may_resume != 0)? {
+                Order::Next(cursor) => Cursor { epoch: id, ..cursor },
+                Order::Repeated(low_bits) => {
+                    let age = offset.wrapping_sub(low_bits) & OFFSET_MASK;
+                    *self.first_position = Some(offset.saturating_sub(age));
+                    return Ok(());
+                }
+            };
+            let count = u64::from(header.count);
+            cursor.progress = cursor.progress.wrapping_add(count) & SEQUENCE_MASK;
+            cursor.positions.rotate_right(1);
+            cursor.positions[0] = count << OFFSET_BITS | offset & OFFSET_MASK;
+            let expires_ms = self.edit.ms().saturating_add(PRODUCER_TTL_MS);
+            self.edit.logs().put_producer(log, head, id, Some(Producer { cursor, expires_ms }));
+        }
+        self.add_batch(placed, operation, head, self.edit.ms())?;
+        *self.first_position = Some(offset);
+        Ok(())
+    }
+}
+
+/// Compares a batch with what the log knows of its producer.
+///
+/// | The producer is | The batch is accepted if its sequence number is |
+/// | --- | --- |
+/// | unknown | 0, or any if `may_resume`: the producer has no earlier batch unacknowledged |
+/// | in a lower epoch | 0 |
+/// | in the same epoch | the next one; or that of one of the last batches, as a repetition |
+/// | in a higher epoch | none: the batch is fenced |
+fn order(known: Option<Cursor>, header: &RecordsHeader, may_resume: bool) -> Executed<Order> {
+    let epoch = u64::from(header.producer_epoch.cast_unsigned());
+    let sequence = u64::from(header.base_sequence.cast_unsigned());
+    let fresh = |progress| Cursor { sequence: epoch, progress, ..Cursor::default() };
+    let cursor = match known {
+        Some(cursor) if cursor.sequence > epoch => return Err(AbortReason::Fenced),
+        Some(cursor) if cursor.sequence == epoch => cursor,
+        None if may_resume => fresh(sequence),
+        Some(_) | None => fresh(0),
+    };
+    if sequence == cursor.progress {
+        return Ok(Order::Next(cursor));
+    }
+    let mut first = cursor.progress;
+    let repeated = cursor.positions.into_iter().find(|batch| {
+        let count = batch >> OFFSET_BITS;
+        first = first.wrapping_sub(count) & SEQUENCE_MASK;
+        (first, count) == (sequence, header.count.into())
+    });
+    repeated.map(|batch| Order::Repeated(batch & OFFSET_MASK)).ok_or(AbortReason::OutOfOrder)
+}
