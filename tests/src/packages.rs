@@ -8,7 +8,7 @@ use crate::layers::metadata;
 
 mod image;
 
-const PUBLISHED: [&str; 23] = [
+const PUBLISHED: [&str; 25] = [
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",
@@ -18,12 +18,14 @@ const PUBLISHED: [&str; 23] = [
     "holdfast-etcd-auth",
     "holdfast-etcd-snapshot",
     "holdfast-http2",
+    "holdfast-kafka",
     "holdfast-migrate",
     "holdfast-mutant",
     "holdfast-node",
     "holdfast-objects",
     "holdfast-protocol",
     "holdfast-raft",
+    "holdfast-records",
     "holdfast-replica",
     "holdfast-server",
     "holdfast-service",

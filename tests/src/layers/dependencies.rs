@@ -36,6 +36,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/core/support", &["engine", "raft", "protocol", "tls"]),
     ("server/core/mutant", &[]),
     ("server/core/znode", &["protocol"]),
+    ("server/core/records", &["protocol"]),
     ("server/core/state", &["engine", "protocol", "server/core/mutant", "server/core/znode"]),
     ("server/core/etcd-auth", &["protocol", "server/core/support", "server/core/state"]),
     ("server/core/replica", &[
@@ -43,7 +44,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ]),
     ("server/core/service", &[
         "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state",
-        "server/core/replica", "server/core/etcd-auth", "server/core/znode",
+        "server/core/replica", "server/core/etcd-auth", "server/core/znode", "server/core/records",
     ]),
 
     ("server/api/etcd-api", &[]),
@@ -56,11 +57,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "server/api/etcd-api", "server/api/etcd-snapshot", "server/api/http2",
     ]),
     ("server/api/zookeeper", &["protocol", "tls", "server/core/znode", "server/core/service"]),
+    ("server/api/kafka", &["protocol", "tls", "server/core/records", "server/core/service"]),
 
     ("server/node", &[
         "engine", "raft", "protocol", "tls", "server/core/support", "server/core/state",
         "server/core/replica", "server/core/service", "server/core/znode", "server/api/etcd",
-        "server/api/zookeeper",
+        "server/api/zookeeper", "server/api/kafka",
     ]),
 
     ("server/tools/objects", &["server/core/support"]),
@@ -70,7 +72,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ]),
     ("server/tools/backup", &[
         "protocol", "clients/rust", "server/core/support", "server/core/state",
-        "server/core/etcd-auth", "server/core/znode", "server/tools/objects", "server/tools/ctl",
+        "server/core/etcd-auth", "server/core/znode", "server/core/records",
+        "server/tools/objects", "server/tools/ctl",
     ]),
     ("server/tools/migrate", &[
         "protocol", "tls", "clients/rust", "server/core/support", "server/core/state",

@@ -10,5 +10,6 @@ pub(crate) mod op_result;
 pub(crate) mod output;
 pub(crate) mod sink;
 pub(crate) mod source;
+pub mod topics;
 pub(crate) mod watch_policy;
 pub mod znodes;

@@ -56,6 +56,8 @@ pub struct Member {
     /// How long this node has been connected to the member; `None` if it is not connected. A node
     /// has always been connected to itself.
     pub connected_for: Option<Duration>,
+    /// The `host:port` at which Kafka's clients reach the member, if it serves them.
+    pub kafka_address: Option<String>,
 }
 
 /// The reason for an alarm.
@@ -178,6 +180,7 @@ impl<'a> Cluster<'a> {
                     is_learner,
                     role: None,
                     connected_for: None,
+                    kafka_address: None,
                 });
             }
         }
@@ -271,7 +274,9 @@ impl<'a> Cluster<'a> {
             report.connected_for.map(|micros| Duration::from_micros(micros.0))
         };
         let (role, is_learner) = (Some(report.role), report.role == MemberRole::Learner);
-        Member { id, attributes, is_learner, role, connected_for }
+        let kafka = Record::of_member(metadata, MetadataKind::KafkaAddress, member);
+        let kafka_address = kafka.and_then(|record| record.texts.into_iter().next());
+        Member { id, attributes, is_learner, role, connected_for, kafka_address }
     }
 
     /// Builds a peer URL for a member that has not announced a peer URL, from the member's peer

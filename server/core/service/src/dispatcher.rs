@@ -46,6 +46,7 @@ mod memory;
 mod reads;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod watch_output;
 mod watches;
 mod znodes;

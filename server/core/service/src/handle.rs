@@ -7,13 +7,14 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use protocol::{Error, KeyRange, Request, Response};
+use state::Permission;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
 use crate::access::login::Credentials;
 use crate::api::op::{Busy, Op};
 use crate::api::output::{Output, OutputQueue};
-use crate::api::source::Source;
+use crate::api::source::{Api, Source};
 use crate::authenticator::Caller;
 use crate::clients::{Closing, closed};
 use crate::cluster::Administrator;
@@ -59,6 +60,23 @@ impl Service {
         let source = credentials.source;
         Ok(Handle::new(self, self.authenticate(credentials).await?, source))
     }
+
+    /// Opens a connection for a caller that [`Service::authenticate`] has returned, and charges it to
+    /// `holder`.
+    pub fn connect_as(
+        self: &Arc<Self>,
+        caller: Caller,
+        source: Source,
+        holder: Arc<Holder>,
+    ) -> Handle {
+        Handle::within(self, caller, source, holder)
+    }
+
+    /// Opens a connection with all permissions, for the logs in which a front end keeps its own
+    /// records. Before it acts for a client, the front end must [check](Handle::check) that client.
+    pub fn connect_front_end(self: &Arc<Self>, api: Api) -> Handle {
+        Handle::new(self, Caller::Administrator, Source { api, address: None })
+    }
 }
 
 impl Handle {
@@ -103,6 +121,23 @@ impl Handle {
     /// before its next step, and frees its partial result. A write still takes effect.
     pub fn abandon(&mut self, id: u64) {
         self.dispatcher.abandon(id);
+    }
+
+    /// Makes an unanswered [`TopicOp::Await`](crate::topics::TopicOp::Await) fail, unless its reply
+    /// is ready.
+    pub fn end_wait(&mut self, id: u64) {
+        self.dispatcher.end_wait(id);
+    }
+
+    /// Returns whether the client has a permission, according to this node's state. Fails if the
+    /// node can serve none of the client's requests.
+    pub fn permits(&mut self, permission: &Permission<'_>) -> Result<bool, Error> {
+        self.dispatcher.permits(permission)
+    }
+
+    /// Like [`Handle::permits`], but a denial is an error, and is audited.
+    pub fn check(&mut self, permission: &Permission<'_>) -> Result<(), Error> {
+        self.dispatcher.check(permission)
     }
 
     /// Announces that about `bytes` of writes will be submitted together, so that their commands

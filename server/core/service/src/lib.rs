@@ -59,7 +59,7 @@ pub use self::api::output::{Output, OutputQueue};
 pub use self::api::sink::ReplySink;
 pub use self::api::source::{Api, Source};
 pub use self::api::watch_policy::{WatchOpened, WatchPolicy};
-pub use self::api::{kv, lease, znodes};
+pub use self::api::{kv, lease, topics, znodes};
 pub use self::authenticator::{CertificateRule, ClientCertificate};
 pub use self::dispatcher::{Dispatcher, ZnodeConnection};
 pub use self::handle::{Handle, SessionInfo};
@@ -69,6 +69,7 @@ pub use self::limits::{
 pub use self::queue::ClientQueue;
 pub use self::service::log_survey::{LogSummary, LogSurvey};
 pub use self::service::retry::{RETRY_INTERVAL, Retry};
+pub use self::service::topics::{LogVersion, Topics};
 pub use self::service::znodes::{ZnodeStats, Znodes};
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::watch::MatchPass;

@@ -28,6 +28,7 @@ use crate::api::kv::{Content, Keys, KvOp, KvResult, List, Range};
 use crate::api::lease::LeaseQuery;
 use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
+use crate::api::topics::{self, Bounds};
 use crate::api::watch_policy::WatchPolicy;
 
 mod batch_page;
@@ -45,6 +46,7 @@ mod log_page;
 mod log_prefix;
 mod packed;
 mod page;
+mod partitions;
 mod range;
 mod transaction;
 mod unlocked;
@@ -106,6 +108,10 @@ pub(crate) enum Query {
     Log(Box<LogRead>),
     /// Reads one page of all logs under a prefix.
     Prefix(Box<PrefixQuery>),
+    /// Reads the next batches of several logs by offset.
+    Partitions(Box<topics::Fetch>),
+    /// Waits until one of these logs changes.
+    Await(Vec<(Bytes, Bounds)>),
     /// Lists one page of the logs whose names are in this range.
     Logs(Box<LogQuery>),
     /// Reads one page of the batches of logs, for a backup.
@@ -213,7 +219,9 @@ impl Step<Reply> {
     pub(crate) fn result_bytes(&self) -> usize {
         match self {
             Step::Done(Reply::Result(OpResult::Kv(result))) => result.estimated_bytes(),
-            Step::Done(Reply::Result(result @ OpResult::Log(_))) => result.estimated_bytes(),
+            Step::Done(Reply::Result(result @ (OpResult::Log(_) | OpResult::Topic(_)))) => {
+                result.estimated_bytes()
+            }
             Step::Done(_) => 0,
             Step::NeedsValues(fetch) => fetch.result_bytes(),
             Step::Unfinished(query) => query.result_bytes(),
@@ -309,6 +317,9 @@ impl Query {
         if let Query::Prefix(query) = self {
             return query.may_have_appends(state, revision);
         }
+        if let Query::Await(logs) = self {
+            return partitions::has_changed(state, logs);
+        }
         let Query::Log(read) = self else { return false };
         let log = state.log(&read.log).and_then(|log| state.stored_log(&read.log, log.id()));
         log.is_some_and(|log| log.last_revision() > revision)
@@ -378,6 +389,8 @@ impl View<'_> {
             }
             Query::Log(read) => self.read_log(*read, &mut usage.budget)?,
             Query::Prefix(query) => self.read_prefix(query, usage)?,
+            Query::Partitions(fetch) => self.fetch(&fetch, &mut usage.budget)?,
+            Query::Await(logs) => Step::Done(self.await_change(logs, &mut usage.budget)),
             Query::Batches(query) => self.read_batches(&query, usage)?,
             Query::Logs(query) => {
                 Step::Done(Reply::Result(self.describe_logs(&query, &mut usage.budget)))
@@ -577,13 +590,15 @@ pub(crate) fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> 
         // Never report these replies as too large: their size is bounded, and an applied
         // transaction must always get its reply. A key-value query and a log's page are checked after
         // each step.
-        Query::Batches(_)
+        Query::Await(_)
+        | Query::Batches(_)
         | Query::Count(_)
         | Query::Kv(_)
         | Query::KvGet { .. }
         | Query::LeasePage { .. }
         | Query::Log(_)
         | Query::Logs(_)
+        | Query::Partitions(_)
         | Query::Prefix(_)
         | Query::Quotas
         | Query::ReadOnly(_)
@@ -613,6 +628,14 @@ fn fetch_for_transaction(record: TxnRecord, missing: page::MissingValues) -> Box
 /// Returns the fetch after which a read of a prefix continues.
 fn fetch_for_prefix(query: Box<PrefixQuery>, missing: page::MissingValues) -> Box<Fetch> {
     Fetch::new(Partial::Prefix(query), missing)
+}
+
+/// Returns the fetch after which a read of partitions ends.
+fn fetch_for_partitions(
+    result: partitions::UnfinishedFetch,
+    missing: page::MissingValues,
+) -> Box<Fetch> {
+    Fetch::new(Partial::Partitions(result), missing)
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ mod availability;
 pub(crate) mod log_survey;
 pub(crate) mod retry;
 pub(crate) mod staleness;
+pub(crate) mod topics;
 pub(crate) mod znodes;
 
 /// The parts of a replica that client connections read from other threads.

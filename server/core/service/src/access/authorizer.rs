@@ -383,6 +383,15 @@ impl Authorizer {
                 self.check_restored()?;
                 self.check_log_query(&LogQuery::List(query.names()))
             }
+            Query::Partitions(fetch) => fetch.partitions.iter().try_for_each(|read| {
+                let is_writer = || self.permits(&Permission::key(Verb::Write, &read.log));
+                if read.offset.is_none() && is_writer() {
+                    Ok(())
+                } else {
+                    self.check_log_read(&read.log)
+                }
+            }),
+            Query::Await(logs) => logs.iter().try_for_each(|(log, _)| self.check_log_read(log)),
             Query::Logs(query) => self.check_log_query(query),
             Query::Batches(query) => self.check_batch_query(query),
             Query::Count(count) => keys(Verb::Read, &count.range),
@@ -491,8 +500,9 @@ impl Authorizer {
         }
     }
 
+    /// Returns whether the client has a permission. Writes no audit line.
     #[inline]
-    fn permits(&self, permission: &Permission<'_>) -> bool {
+    pub(crate) fn permits(&self, permission: &Permission<'_>) -> bool {
         let allows = |permissions: &Arc<UserPermissions>| {
             permissions.permits(permission) && self.may_see_deleted_logs(permissions, permission)
         };

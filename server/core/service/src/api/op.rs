@@ -7,6 +7,7 @@ use protocol::{
 
 use crate::api::kv::KvOp;
 use crate::api::lease::LeaseOp;
+use crate::api::topics::TopicOp;
 use crate::api::watch_policy::WatchPolicy;
 
 /// The estimated memory of an operation in flight, excluding its keys and values.
@@ -51,6 +52,8 @@ pub enum Op {
     /// A key-value operation with a complete result. It gets one
     /// [`OpResult::Kv`](crate::OpResult::Kv) or an error.
     Kv(KvOp),
+    /// An operation on partitions, whose result is an [`OpResult::Topic`](crate::OpResult::Topic).
+    Topic(TopicOp),
 }
 
 /// The connection has reached a limit on operations in flight or on unread output. The operation
@@ -84,6 +87,7 @@ impl Op {
             Op::Lease(op) => op.kind(),
             Op::Progress(_) => kind::WATCH_PROGRESS,
             Op::Kv(op) => op.kind(),
+            Op::Topic(op) => op.kind(),
         }
     }
 
@@ -104,6 +108,7 @@ impl Op {
                 Tally::of(&write.operations).bytes + write.batch_bytes()
             }
             Op::Kv(op) => op.payload_bytes(),
+            Op::Topic(op) => op.payload_bytes(),
             Op::Bulk(BulkRequest::ImportTree { command }) => command.len(),
             Op::Bulk(BulkRequest::Import(batch)) => {
                 batch.changes.iter().map(ImportChange::bytes).sum()

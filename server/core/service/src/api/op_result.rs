@@ -7,6 +7,7 @@ use protocol::{
 
 use crate::api::kv::KvResult;
 use crate::api::lease::LeaseReply;
+use crate::api::topics::TopicReply;
 use crate::api::watch_policy::WatchOpened;
 use crate::api::znodes::ZnodeReply;
 
@@ -33,6 +34,8 @@ pub enum OpResult {
     Kv(KvResult),
     /// The result of a [`ZnodeOp`](crate::api::znodes::ZnodeOp).
     Znode(ZnodeReply),
+    /// The result of an [`Op::Topic`](crate::Op::Topic).
+    Topic(TopicReply),
 }
 
 impl OpResult {
@@ -63,6 +66,7 @@ impl OpResult {
             }
             OpResult::Log(LogResponse::PrefixPage(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
             OpResult::Log(LogResponse::Batches(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
+            OpResult::Topic(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Znode(ZnodeReply::Found { bytes, .. }) => OVERHEAD_BYTES + bytes,
             OpResult::Bulk(_)

@@ -12,6 +12,8 @@ pub enum Api {
     Etcd,
     /// ZooKeeper's client protocol.
     ZooKeeper,
+    /// Kafka's client protocol.
+    Kafka,
     /// The console and the other HTTP routes of the admin port.
     Admin,
 }
@@ -32,6 +34,7 @@ impl Api {
             Api::Native => "native",
             Api::Etcd => "etcd",
             Api::ZooKeeper => "zookeeper",
+            Api::Kafka => "kafka",
             Api::Admin => "admin",
         }
     }

@@ -86,7 +86,7 @@ impl CertificateRule {
         let has_administrator = match api {
             Api::Native | Api::Admin => true,
             Api::ZooKeeper => self == CertificateRule::PerPort,
-            Api::Etcd => false,
+            Api::Etcd | Api::Kafka => false,
         };
         if has_administrator && certificate.is_administrator() {
             return Caller::Administrator;

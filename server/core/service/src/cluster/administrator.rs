@@ -124,7 +124,14 @@ impl Administrator {
             // again with another ID.
             if !self.set(MetadataKind::Reservation, id, MetadataChange::Create(&value)).await? {
                 let attributes = Attributes { peer_urls, ..Attributes::default() };
-                return Ok(Member { id, attributes, is_learner, role: None, connected_for: None });
+                return Ok(Member {
+                    id,
+                    attributes,
+                    is_learner,
+                    role: None,
+                    connected_for: None,
+                    kafka_address: None,
+                });
             }
         }
     }

@@ -95,6 +95,7 @@ mod tests {
                 'n' => Some(Duration::ZERO),
                 _ => None,
             },
+            kafka_address: None,
         };
         letters.chars().zip(1..).map(member).collect()
     }

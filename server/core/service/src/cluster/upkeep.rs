@@ -35,13 +35,20 @@ const ACL_KEYS_MAX: usize = 256;
 pub struct Upkeep {
     service: Arc<Service>,
     attributes: Option<Attributes>,
+    kafka_address: Option<String>,
 }
 
 impl Upkeep {
     /// Creates the upkeep task of a node. If `attributes` is `None`, the task deletes any
     /// attributes that the node announced earlier.
     pub fn new(service: Arc<Service>, attributes: Option<Attributes>) -> Upkeep {
-        Upkeep { service, attributes }
+        Upkeep { service, attributes, kafka_address: None }
+    }
+
+    /// Sets the `host:port` that the task announces to Kafka's clients.
+    #[must_use]
+    pub fn with_kafka_address(self, kafka_address: Option<String>) -> Upkeep {
+        Upkeep { kafka_address, ..self }
     }
 
     /// Runs rounds until the replica stops or fails.
@@ -76,6 +83,7 @@ impl Upkeep {
         self.publish_moved(&metadata, &roster);
         if roster.get(me.id).is_some() {
             self.announce(&metadata, me).await?;
+            self.announce_kafka_address(&metadata, me).await?;
         }
         if self.service.clients.is_led_by(me.id.0) {
             self.delete_obsolete(&metadata, &roster).await?;
@@ -128,6 +136,18 @@ impl Upkeep {
         self.set(MetadataKind::Attributes, me.id.0, change).await
     }
 
+    async fn announce_kafka_address(&self, metadata: &Metadata, me: Member) -> Result<(), Error> {
+        let kind = MetadataKind::KafkaAddress;
+        let record = |address| Record { tag: me.incarnation, texts: vec![address] }.encode();
+        let wanted = self.kafka_address.clone().map(record);
+        let is_possible = self.service.replica.read_state().level() >= kind.level();
+        if !is_possible || metadata.get(kind, me.id.0) == wanted.as_deref() {
+            return Ok(());
+        }
+        let change = wanted.as_deref().map_or(MetadataChange::Delete, MetadataChange::Put);
+        self.set(kind, me.id.0, change).await
+    }
+
     async fn delete_obsolete(
         &self,
         metadata: &Metadata,
@@ -140,7 +160,8 @@ impl Upkeep {
                 MetadataKind::Attributes
                 | MetadataKind::PeerUrls
                 | MetadataKind::Priority
-                | MetadataKind::Retention => !is_member,
+                | MetadataKind::Retention
+                | MetadataKind::KafkaAddress => !is_member,
                 MetadataKind::Reservation => is_member,
                 MetadataKind::Retired => Some(node) != highest_retired,
                 MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm => false,

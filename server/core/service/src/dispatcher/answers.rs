@@ -76,6 +76,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::AppendAfter { pending, log }) => {
                 self.complete_append_after(pending.since(to.since), &log, answer);
             }
+            Some(Slot::Produce(pending)) => self.complete_produce(pending.since(to.since), answer),
             Some(Slot::Quota { pending, change }) => {
                 self.complete_quota(pending.since(to.since), &change, answer);
             }

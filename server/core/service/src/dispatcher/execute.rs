@@ -35,6 +35,7 @@ impl<S: ReplySink> Dispatcher<S> {
         match op {
             Op::Request(request) => self.start_request(pending, if_not_leader, request),
             Op::Log(request) => self.start_log(pending, if_not_leader, request),
+            Op::Topic(op) => self.start_topic(pending, op),
             Op::Kv(op) => self.start_kv(pending, if_not_leader, op),
             Op::Watch(watch, policy) => self.start_stream(pending, if_not_leader, watch, policy),
             Op::CancelWatch { stream } => {

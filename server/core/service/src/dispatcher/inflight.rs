@@ -69,6 +69,8 @@ pub(super) enum Slot {
     Transaction { pending: PendingRequest, operations: Arc<[Operation]>, is_read_only: bool },
     /// An append that requires a last position of `log`.
     AppendAfter { pending: PendingRequest, log: Box<[u8]> },
+    /// The append of a Kafka producer's batch.
+    Produce(PendingRequest),
     /// A key-value write. `query` is set unless the outcome is the result.
     KvWrite { pending: PendingRequest, query: Option<Box<KvQuery>> },
     /// A request that this node denied with possibly stale permissions. The node first catches up
@@ -374,6 +376,7 @@ impl Slot {
             | Slot::Denial { pending, .. }
             | Slot::Quota { pending, .. }
             | Slot::AppendAfter { pending, .. }
+            | Slot::Produce(pending)
             | Slot::Lease { pending, .. }
             | Slot::Znode { pending, .. }
             | Slot::Fetch { waiter: Waiter::Request(pending), .. } => Some(*pending),
@@ -396,6 +399,7 @@ impl Slot {
             | Slot::Transaction { .. }
             | Slot::Quota { .. }
             | Slot::AppendAfter { .. }
+            | Slot::Produce(_)
             | Slot::Lease { .. }
             | Slot::Znode { .. }
             | Slot::KvWrite { .. }

@@ -129,6 +129,17 @@ impl<S: ReplySink> Dispatcher<S> {
         self.cursors.push_ready(key);
     }
 
+    /// See [`Handle::end_wait`](crate::Handle::end_wait).
+    pub(crate) fn end_wait(&mut self, id: u64) {
+        self.abandon(id);
+        for key in self.cursors.keys() {
+            if self.cursors.get_mut(key).is_some_and(|cursor| cursor.pending.id == id) {
+                self.recall(key);
+                self.resume_log_read(key, 0);
+            }
+        }
+    }
+
     /// If the long poll `key` belongs to a waiting read of a log, ends the poll and queues that
     /// read again. Returns whether it did. The poll's keys have not changed up to `quiet_revision`.
     fn resume_log_read(&mut self, key: WatchKey, quiet_revision: u64) -> bool {

@@ -45,6 +45,12 @@ pub(super) fn restoring_error() -> Error {
     Error::not_done(ErrorCode::ConditionFailed, message)
 }
 
+fn partition_error() -> Error {
+    let message = "the log is a partition of a Kafka topic; delete the topic with a Kafka client, or \
+        trim the log";
+    Error::not_done(ErrorCode::ConditionFailed, message)
+}
+
 /// Returns the error for a transaction that the operation with this number aborted.
 pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
     let retry =
@@ -70,6 +76,7 @@ pub(crate) fn abort_error(operation: u32, why: AbortReason) -> Error {
             let message = "the log's last position is not the required one";
             return Error::not_done(ErrorCode::ConditionFailed, message);
         }
+        AbortReason::LogIsPartition => return partition_error(),
         AbortReason::LogRestoring => return restoring_error(),
         AbortReason::LogExists => return Error::not_done(ErrorCode::NotEmpty, "the log exists"),
         AbortReason::TooManyConsumers => {

@@ -13,6 +13,7 @@ use super::kv::KvQuery;
 use super::log_page::UnfinishedPage;
 use super::log_prefix::PrefixQuery;
 use super::page::MissingValues;
+use super::partitions::UnfinishedFetch;
 use super::transaction::for_each_read;
 use super::{Query, Step, TxnRecord};
 use crate::api::op_result::OpResult;
@@ -40,6 +41,8 @@ pub(super) enum Partial {
     Prefix(Box<PrefixQuery>),
     /// A page of batches for a backup.
     Batches(UnfinishedBatches),
+    /// The pages of several partitions.
+    Partitions(UnfinishedFetch),
 }
 
 impl Fetch {
@@ -63,7 +66,9 @@ impl Fetch {
         match &self.partial {
             Partial::Kv(query) => query.bytes(),
             Partial::Transaction(record) => record.bytes(),
-            Partial::Log(_) | Partial::Prefix(_) | Partial::Batches(_) => self.bytes(),
+            Partial::Log(_) | Partial::Prefix(_) | Partial::Batches(_) | Partial::Partitions(_) => {
+                self.bytes()
+            }
             Partial::Result(_) => 0,
         }
     }
@@ -94,6 +99,7 @@ impl Fetch {
             Partial::Transaction(record) => Step::Unfinished(Query::Transaction(record)),
             Partial::Log(page) => Step::Done(page.finish()?),
             Partial::Prefix(query) => query.end_round()?,
+            Partial::Partitions(pages) => Step::Done(pages.finish()?),
             Partial::Batches(page) => Step::Done(page.finish()?),
         })
     }
@@ -105,9 +111,11 @@ impl Fetch {
             | Partial::Transaction(TxnRecord { revision, .. }) => explain(Some(*revision), error),
             // The reads have set their watches, so they must not be repeated.
             Partial::Result(OpResult::Znode(_)) => Error { certainty: Certainty::Done, ..error },
-            Partial::Result(_) | Partial::Log(_) | Partial::Prefix(_) | Partial::Batches(_) => {
-                error
-            }
+            Partial::Result(_)
+            | Partial::Log(_)
+            | Partial::Prefix(_)
+            | Partial::Batches(_)
+            | Partial::Partitions(_) => error,
             Partial::Kv(query) => explain(query.applied_revision(), error),
         }
     }
@@ -145,6 +153,7 @@ impl Partial {
             Partial::Kv(query) => query.for_each_new_value(visit),
             Partial::Transaction(record) => record.for_each_value(visit),
             Partial::Batches(it) => it.values.iter_mut().for_each(|value| visit(&mut value.bytes)),
+            Partial::Partitions(pages) => pages.values_mut().for_each(visit),
             Partial::Prefix(query) => query.values_mut().for_each(visit),
             Partial::Log(it) => {
                 it.values.iter_mut().for_each(|(_, value)| visit(value));

@@ -5,9 +5,14 @@
 //! batch only raises the floor, so the first batch of a page must be loaded and its spans checked.
 
 use std::fmt::Display;
+use std::ops::Range;
 
 use bytes::Bytes;
-use protocol::{Batch, Error, ErrorCode, LogPage, LogResponse, StoredBatch};
+use protocol::{
+    BATCH_OVERHEAD_BYTES, Batch, Error, ErrorCode, LOG_NAME_BYTES_MAX, LogPage, LogResponse,
+    RANGE_PAGE_BYTES_MAX, RangeReply, StoredBatch,
+};
+use records::RecordsError;
 use state::{BatchInfo, ValueContent};
 
 use crate::api::op_result::OpResult;
@@ -53,8 +58,50 @@ impl UnfinishedPage {
             }
             page.start = first;
         }
+        convert_records(&mut page).map_err(|error| corrupt(&error))?;
         Ok(OpResult::Log(LogResponse::Page(page)))
     }
+}
+
+/// Replaces the record batches of Kafka's producers by native ones. The page ends early if they grow
+/// beyond its size limit.
+fn convert_records(page: &mut LogPage) -> Result<(), RecordsError> {
+    if !page.batches.iter().any(|batch| Batch::has_records(&batch.bytes)) {
+        return Ok(());
+    }
+    let mut bytes = 0;
+    for stored in std::mem::take(&mut page.batches) {
+        let last = stored.position;
+        let batch = for_native_reader(stored, page.start..u64::MAX, bytes)?;
+        let has_room = RangeReply::has_room(page.batches.len(), bytes, batch.encoded_bytes());
+        let is_whole = has_room && batch.position == last;
+        bytes += batch.encoded_bytes();
+        page.batches.extend(has_room.then_some(batch));
+        if !is_whole {
+            page.next = page.batches.last().expect("the first batch fits").position + 1;
+            page.more = true;
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a native batch as it is. Of a record batch, returns the first messages at `positions` that
+/// fit into a page of `page_bytes`, or else one.
+pub(super) fn for_native_reader(
+    stored: StoredBatch,
+    positions: Range<u64>,
+    page_bytes: usize,
+) -> Result<StoredBatch, RecordsError> {
+    if !Batch::has_records(&stored.bytes) {
+        return Ok(stored);
+    }
+    let overhead = StoredBatch::OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + LOG_NAME_BYTES_MAX;
+    records::to_native(
+        &stored,
+        positions,
+        RANGE_PAGE_BYTES_MAX.saturating_sub(page_bytes + overhead),
+    )
 }
 
 pub(super) fn missed(log: &[u8], position: u64, beginning: u64) -> Error {

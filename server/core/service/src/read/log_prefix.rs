@@ -91,16 +91,16 @@ impl PrefixQuery {
         }
         reading.load = None;
         reading.window.separate()?;
-        Ok(Step::Done(self.page(reading, false)))
+        Ok(Step::Done(self.page(reading, false)?))
     }
 
     /// Takes a page from the window. If that `is_old`, it cannot show that no messages follow.
-    fn page(&self, mut reading: Reading, is_old: bool) -> OpResult {
-        let (start, (batches, next)) = (reading.merge.reader.position, reading.window.take_page());
+    fn page(&self, mut reading: Reading, is_old: bool) -> Result<OpResult, Error> {
+        let (start, (batches, next)) = (reading.merge.reader.position, reading.window.take_page()?);
         let more = is_old || reading.window.has_end() || !reading.window.is_empty();
         let next = if more { next } else { reading.merge.end_from(next) };
         let token = self.cache.keep(reading, next, more).encode();
-        OpResult::Log(LogResponse::PrefixPage(PrefixPage { start, next, more, token, batches }))
+        Ok(OpResult::Log(LogResponse::PrefixPage(PrefixPage { start, next, more, token, batches })))
     }
 
     /// Suspends a read that has found no message.
@@ -168,7 +168,7 @@ impl View<'_> {
         let mut reading = query.reading.take().map_or_else(|| query.start(self.state), Ok)?;
         let Reading { merge, window, load } = &mut reading;
         if load.is_none() && !window.is_empty() {
-            return Ok(Step::Done(Reply::Result(query.page(reading, true))));
+            return Ok(Step::Done(Reply::Result(query.page(reading, true)?)));
         }
         let mut size = Page::new(0);
         if load.is_none() {

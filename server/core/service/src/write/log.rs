@@ -3,9 +3,11 @@
 use bytes::BytesMut;
 use protocol::{
     Batch, Consistency, Error, ErrorCode, LogAction, LogOperation, LogRequest, LogWrite, Operation,
+    Origin, VALUE_BYTES_MAX,
 };
+use records::{CheckedBatch, RecordsError};
 use replica::SpaceNeed;
-use state::{CommandRef, LOG_KEYS, RELEASE_0_2_LEVEL, encode_log_write};
+use state::{CommandRef, LOG_KEYS, RELEASE_0_2_LEVEL, encode_log_write, encode_records_append};
 
 use super::reserved_keys::hide_in_operations;
 use super::{CommandWriter, Plan, plan_write};
@@ -64,6 +66,18 @@ fn plan_log_write(mut write: LogWrite, out: &mut CommandWriter<'_>) -> Result<Pl
     Ok(plan)
 }
 
+/// Checks the permission to append a Kafka producer's batch, and encodes its command into `bytes`.
+pub(crate) fn plan_produce(
+    (log, batch, may_resume): (&[u8], &CheckedBatch, bool),
+    authorizer: &Authorizer,
+    bytes: &mut BytesMut,
+) -> Result<Plan, Error> {
+    let operations = &encode_records_append(log, batch.stored(), may_resume);
+    let (command, out) =
+        (CommandRef::Transaction { operations }, &mut CommandWriter { authorizer, bytes });
+    plan_write(Origin::NONE, SpaceNeed::Needs, &command, out)
+}
+
 /// Checks the batches of a transaction's appends. If it has any, also hides the keys of logs from its
 /// ranges, because it may create the first log.
 pub(super) fn prepare_appends(operations: &mut [Operation]) -> Result<(), Error> {
@@ -90,8 +104,13 @@ fn check_batch(log: &[u8], bytes: &[u8], is_append: bool) -> Result<(), Error> {
         let message = "a log's name must not contain `*/consumers/`";
         return Err(Error::not_done(ErrorCode::BadRequest, message));
     }
-    let problem = match Batch::open(bytes).and_then(|batch| batch.check().map(|()| batch.summary()))
-    {
+    let check = |batch: Batch<'_>| match batch.records().filter(|_| !is_append) {
+        // A backup has the record batches of Kafka's producers.
+        Some(records) => CheckedBatch::check_stored(records, VALUE_BYTES_MAX),
+        None => Ok(batch.check()?),
+    };
+    let opened = Batch::open(bytes).map_err(RecordsError::from);
+    let problem = match opened.and_then(|batch| check(batch).map(|()| batch.summary())) {
         Err(error) => error.to_string(),
         Ok(summary) if summary.spans > 1 && is_append => {
             "an appended batch must have one span".to_owned()

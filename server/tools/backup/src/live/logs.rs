@@ -5,6 +5,7 @@
 //! copied to a scratch file, because a backup from a pipe can be read only once.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 
 use bytes::Bytes;
 use client::{Client, KeyRange, LogReader, Message};
@@ -335,14 +336,17 @@ impl Parts<'_> {
 impl Comparison {
     /// Compares the retained messages of the backup's next batch with the cluster's next messages.
     async fn check(&mut self, log: &Saved, saved: &StoredBatch) -> Result<(), Failure> {
-        let malformed = |error| {
+        let malformed = |error: &dyn Display| {
             let log = escaped(&log.name);
             Failure::failed(format!("the backup has a malformed batch of log `{log}`: {error}"))
         };
-        let batch = Batch::open(&saved.bytes).map_err(malformed)?;
+        let native = Batch::has_records(&saved.bytes).then(|| records::to_native(saved, 0..u64::MAX, usize::MAX));
+        let native = native.transpose().map_err(|error| malformed(&error))?;
+        let saved = native.as_ref().unwrap_or(saved);
+        let batch = Batch::open(&saved.bytes).map_err(|error| malformed(&error))?;
         let mut messages = batch.messages(saved.position, saved.time_ms);
         while self.is_equal
-            && let Some(message) = messages.next(&saved.bytes).map_err(malformed)?
+            && let Some(message) = messages.next(&saved.bytes).map_err(|error| malformed(&error))?
         {
             if message.position >= log.summary.head.floor {
                 let parts = (&saved.bytes[message.metadata], &saved.bytes[message.value]);

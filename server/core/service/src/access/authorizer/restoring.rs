@@ -73,6 +73,8 @@ impl Authorizer {
             | Query::Watch(_)
             | Query::Log(_)
             | Query::Prefix(_)
+            | Query::Partitions(_)
+            | Query::Await(_)
             | Query::Logs(_)
             | Query::Batches(_)
             | Query::Readers

@@ -7,6 +7,7 @@ use state::{Grant, Record, ResourceKind, Verbs};
 
 use super::*;
 use crate::api::kv;
+use crate::api::topics::{Bounds, Fetch, PartitionRead};
 use crate::authenticator::Proof;
 use crate::read::{Count, MergeCache, PrefixQuery, ReadOnlyTxn, TxnRecord};
 
@@ -126,7 +127,13 @@ fn queries() -> Vec<(Query, Scope, bool)> {
             wait: false,
             consumer: None,
         };
+        let partition =
+            PartitionRead { log: name.clone(), offset: Some(0), bytes_max: 1, timestamp_ms_min: 0 };
+        let fetch = Fetch { partitions: vec![partition], bytes_max: 1, is_continued: false };
+        let bounds = Bounds { id: 1, start: 0, end: 0 };
         queries.extend([
+            (Query::Partitions(Box::new(fetch)), READ_KEYS, is_within),
+            (Query::Await(vec![(name.clone(), bounds)]), READ_KEYS, is_within),
             (Query::Log(Box::new(read)), READ_KEYS, is_within),
             (Query::get(name.clone(), 0), READ_KEYS, is_within),
             (Query::get(name.clone(), 5), READ_KEYS, is_within),
@@ -177,7 +184,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
         Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::KvGet { .. },
         Query::Readers, Query::Locks { .. }, Query::Lock { .. }, Query::Log(_), Query::Logs(_),
-        Query::Prefix(_)
+        Query::Prefix(_), Query::Partitions(_), Query::Await(_)
     ] but not [
         // Omitted, because the permissions for a lease depend on the keys that are attached to the
         // lease.

@@ -13,6 +13,8 @@ use protocol::{
 };
 use state::{BatchInfo, ValueContent};
 
+use crate::read::log_page::for_native_reader;
+
 /// A window keeps the batches with the lowest positions that fit into this size.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// A window ends once it has taken this many messages out of overlapping batches.
@@ -115,7 +117,14 @@ impl Window {
             if last >= first + room {
                 self.end_at(first + room);
             }
-            let before = self.pieces.len();
+            let (before, mut piece) = (self.pieces.len(), piece);
+            if Batch::has_records(&piece.batch.bytes) {
+                let batch = for_native_reader(piece.batch, first..self.positions.end, 0);
+                piece.batch = batch.map_err(|error| corrupt(&error))?;
+                if piece.batch.position < last {
+                    self.end_at(piece.batch.position + 1);
+                }
+            }
             self.split(&piece, first..self.positions.end, 1).map_err(|error| corrupt(&error))?;
             singles += self.pieces.len() - before;
         }
@@ -128,20 +137,28 @@ impl Window {
     /// Removes the batches of one page, and returns them with the position of the next page.
     ///
     /// Requires: the batches are [separated](Window::separate).
-    pub(super) fn take_page(&mut self) -> (Vec<(Bytes, StoredBatch)>, u64) {
+    pub(super) fn take_page(&mut self) -> Result<(Vec<(Bytes, StoredBatch)>, u64), Error> {
         let (mut batches, mut bytes, mut next) = (Vec::new(), 0, self.positions.start);
-        let size = |piece: &Piece| PrefixPage::batch_bytes(&piece.log, &piece.batch);
-        // A page never ends between two messages with the same position.
-        while let Some(piece) = self.pieces.pop_front_if(|piece| {
-            piece.first < next || RangeReply::has_room(batches.len(), bytes, size(piece))
-        }) {
-            (bytes, next) = (bytes + size(&piece), piece.batch.position + 1);
-            self.bytes -= piece.bytes();
-            batches.push((piece.log, piece.batch));
+        while let Some(piece) = self.pieces.front_mut() {
+            let positions = piece.first.max(self.positions.start)..u64::MAX;
+            let batch = for_native_reader(piece.batch.clone(), positions, bytes);
+            let batch = batch.map_err(|error| corrupt(&error))?;
+            let size = PrefixPage::batch_bytes(&piece.log, &batch);
+            // A page never ends between two messages with the same position.
+            if piece.first >= next && !RangeReply::has_room(batches.len(), bytes, size) {
+                break;
+            }
+            (bytes, next) = (bytes + size, batch.position + 1);
+            batches.push((piece.log.clone(), batch));
+            if next <= piece.batch.position {
+                piece.first = next;
+                break;
+            }
+            self.bytes -= self.pieces.pop_front().map_or(0, |piece| piece.bytes());
         }
         self.positions.start =
             if self.is_empty() && self.has_end() { self.positions.end } else { next };
-        (batches, self.positions.start)
+        Ok((batches, self.positions.start))
     }
 
     fn add_batch(
@@ -164,6 +181,8 @@ impl Window {
         // A slice would keep the whole packed value in memory.
         let bytes = if is_packed { Bytes::copy_from_slice(&bytes) } else { bytes };
         let has_spans = !is_packed && Batch::open(&bytes)?.summary().spans > 1;
+        // A record batch stays compressed until a page takes its retained messages.
+        let first = if Batch::has_records(&bytes) { first.max(beginning) } else { first };
         let piece = Piece {
             log: value.log.clone(),
             first,

@@ -1,0 +1,51 @@
+//! Passes each request of an admitted client to its handler. Produce requests have their own
+//! [pipeline](crate::produce).
+
+use std::io;
+
+use bytes::BytesMut;
+use kafka_protocol::messages::ApiKey;
+
+use crate::client::Client;
+use crate::fetch::fetch;
+use crate::groups::Groups;
+use crate::list_offsets::list_offsets;
+use crate::login::{api_versions, refuse_sasl};
+use crate::metadata::metadata;
+use crate::producer_ids::init_producer_id;
+use crate::topic_admin;
+use crate::wire::{Call, Limited};
+
+/// Executes a request, and returns the frame of its response. Fails if the connection must close.
+pub(crate) async fn answer(
+    client: &mut Client,
+    groups: &Groups,
+    call: Call,
+    body: Limited,
+) -> io::Result<BytesMut> {
+    let (call, mut frame) = (&call, BytesMut::new());
+    let out = &mut frame;
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the table of APIs has no others")]
+    match call.api {
+        ApiKey::ApiVersions => api_versions(call, out),
+        ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => refuse_sasl(call, out),
+        ApiKey::Metadata => {
+            let response = metadata(client, call, call.decode(body)?).await;
+            call.respond(&response.map_err(io::Error::other)?, out)
+        }
+        ApiKey::InitProducerId => {
+            call.respond(&init_producer_id(client, &call.decode(body)?).await, out)
+        }
+        ApiKey::Fetch => call.respond(&fetch(client, call, call.decode(body)?).await, out),
+        ApiKey::ListOffsets => call.respond(&list_offsets(client, call.decode(body)?).await, out),
+        ApiKey::CreateTopics
+        | ApiKey::DeleteTopics
+        | ApiKey::CreatePartitions
+        | ApiKey::DeleteRecords
+        | ApiKey::DescribeConfigs
+        | ApiKey::AlterConfigs
+        | ApiKey::IncrementalAlterConfigs => topic_admin::answer(client, call, body, out).await,
+        _ => groups.answer(client, call, body, out).await,
+    }?;
+    Ok(frame)
+}

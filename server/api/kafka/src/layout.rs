@@ -1,0 +1,101 @@
+//! The brokers that clients are told about.
+//!
+//! One broker leads every partition and coordinates every group, so that nothing is forwarded: the
+//! Raft leader, or else the first broker, if the leader has no Kafka port.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::BrokerId;
+use kafka_protocol::protocol::StrBytes;
+use parking_lot::Mutex;
+use protocol::{Error, MemberRole};
+use service::Service;
+use service::cluster::Cluster;
+use tokio::time::Instant;
+
+/// How long a layout is reused while the leader stays the same.
+const REUSE: Duration = Duration::from_millis(100);
+
+/// A node that serves Kafka's clients.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) id: BrokerId,
+    pub(crate) host: StrBytes,
+    pub(crate) port: i32,
+}
+
+/// The brokers as one node sees them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Layout {
+    /// This node, and the brokers to which it is connected.
+    pub(crate) brokers: Vec<Endpoint>,
+    /// The broker that leads and coordinates; `None` while this node knows no Raft leader.
+    pub(crate) leader: Option<Endpoint>,
+    /// The voters, which store every partition.
+    pub(crate) replicas: Vec<BrokerId>,
+    /// This node's broker ID.
+    pub(crate) own_id: BrokerId,
+}
+
+/// The most recent [`Layout`].
+#[derive(Debug, Default)]
+pub(crate) struct LayoutCache(Mutex<Option<Cached>>);
+
+#[derive(Clone, Debug)]
+struct Cached {
+    at: Instant,
+    raft_leader: Option<u64>,
+    layout: Arc<Layout>,
+}
+
+impl Layout {
+    /// Returns whether this node leads the partitions and coordinates the groups.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.id == self.own_id)
+    }
+}
+
+impl LayoutCache {
+    /// Returns the layout for a node that clients reach at `advertise`.
+    pub(crate) async fn get(
+        &self,
+        service: &Arc<Service>,
+        advertise: &str,
+    ) -> Result<Arc<Layout>, Error> {
+        let view = service.view();
+        let leader = view.leader.map(|leader| leader.node);
+        let cached = self.0.lock().clone();
+        if let Some(it) = cached.filter(|it| it.raft_leader == leader && it.at.elapsed() < REUSE) {
+            return Ok(it.layout);
+        }
+        let members = Cluster::of(service).members().await?;
+        let others = members.iter().filter(|it| it.id != view.node && it.connected_for.is_some());
+        let others = others.filter_map(|it| endpoint(it.id, it.kafka_address.as_ref()?));
+        let mut brokers: Vec<_> = others.chain(endpoint(view.node, advertise)).collect();
+        brokers.sort_by_key(|broker| broker.id);
+        let choose =
+            |leader| brokers.iter().find(|it| it.id == broker_id(leader)).or(brokers.first());
+        let voters = members.iter().filter(|it| it.role == Some(MemberRole::Voter));
+        let layout = Arc::new(Layout {
+            leader: leader.and_then(choose).cloned(),
+            replicas: voters.map(|voter| broker_id(voter.id)).collect(),
+            own_id: broker_id(view.node),
+            brokers,
+        });
+        *self.0.lock() =
+            Some(Cached { at: Instant::now(), raft_leader: leader, layout: Arc::clone(&layout) });
+        Ok(layout)
+    }
+}
+
+/// Kafka's IDs have 31 bits. Only a node that was added through etcd's API can have a longer one.
+fn broker_id(node: u64) -> BrokerId {
+    BrokerId((node & 0x7fff_ffff) as i32)
+}
+
+fn endpoint(node: u64, address: &str) -> Option<Endpoint> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.trim_matches(['[', ']']).to_owned().into();
+    Some(Endpoint { id: broker_id(node), host, port: port.parse().ok()? })
+}

@@ -1,0 +1,31 @@
+//! The settings of the Kafka port that affect how it answers requests.
+
+use protocol::LogRetention;
+
+/// The maximum number of partitions of one topic. One write creates or deletes them all.
+pub const PARTITIONS_MAX: u32 = 1_024;
+
+/// The settings of the Kafka port.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// The `host:port` at which clients reach this node.
+    pub advertise: String,
+    /// Whether a client that may write a topic creates it on first use.
+    pub creates_topics: bool,
+    /// The number of partitions of a topic whose creator names none.
+    pub partitions: u32,
+    /// The retention of each partition of a topic whose creator sets none.
+    pub retention: LogRetention,
+}
+
+impl Options {
+    /// Returns the default settings of a node that clients reach at `advertise`.
+    pub fn new(advertise: String) -> Options {
+        Options {
+            advertise,
+            creates_topics: true,
+            partitions: 1,
+            retention: LogRetention::default(),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Accepts connections on the Kafka port.
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
+use service::clients::closed;
+use service::incoming::{Incoming, Listener};
+use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
+use service::socket::limit_unsent_bytes;
+use service::{ClientCertificate, Service};
+use tls::Arrival;
+
+use crate::broker::Broker;
+use crate::connection::{self, Peer};
+use crate::groups::Groups;
+use crate::options::Options;
+
+/// The Kafka port of a node. It outlives restarts of the replica.
+pub struct Server {
+    options: Arc<Options>,
+    phase: Arc<RwLock<Phase>>,
+    /// What the connections share. A task keeps it until its replica ends.
+    shared: Mutex<(Weak<Broker>, Weak<Groups>)>,
+}
+
+impl Server {
+    /// Creates a server that uses the service that `phase` holds when a client connects.
+    pub fn new(options: Options, phase: Arc<RwLock<Phase>>) -> Arc<Server> {
+        Arc::new(Server { options: Arc::new(options), phase, shared: Mutex::default() })
+    }
+
+    /// Accepts clients within the connection limit of `acceptor`. Never returns.
+    pub fn accept(
+        self: Arc<Self>,
+        listener: Listener,
+        acceptor: Arc<Acceptor>,
+    ) -> BoxFuture<'static, ()> {
+        // Box the future, so that the transport is compiled in this crate and not in the caller's.
+        let serve = move |incoming, slot| Arc::clone(&self).serve(incoming, slot);
+        Box::pin(async move { acceptor.run(listener, serve).await })
+    }
+
+    /// Returns what the connections of the current service share.
+    pub(crate) fn shared(&self) -> io::Result<(Arc<Broker>, Arc<Groups>)> {
+        let service = self.phase.read().service().map_err(io::Error::other)?;
+        let mut shared = self.shared.lock();
+        let current = shared.0.upgrade().filter(|broker| Arc::ptr_eq(&broker.service, &service));
+        Ok(current.zip(shared.1.upgrade()).unwrap_or_else(|| {
+            let (broker, groups) = self.start(service);
+            *shared = (Arc::downgrade(&broker), Arc::downgrade(&groups));
+            (broker, groups)
+        }))
+    }
+
+    fn start(&self, service: Arc<Service>) -> (Arc<Broker>, Arc<Groups>) {
+        let mut closing = service.closing();
+        let broker = Broker::new(service, Arc::clone(&self.options));
+        let groups = Groups::new(Arc::clone(&broker));
+        let running = Arc::clone(&groups);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = running.run() => {}
+                _ = closed(&mut closing) => {}
+            }
+        });
+        (broker, groups)
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        incoming: Incoming,
+        mut slot: ConnectionSlot,
+    ) -> io::Result<()> {
+        // Without this limit, a slow reader's progress would show only in steps of megabytes.
+        limit_unsent_bytes(incoming.socket());
+        let address = incoming.remote_address();
+        let Arrival::Taken(stream) = incoming.handshake().await? else {
+            return Err(io::Error::other("the Kafka port requires TLS"));
+        };
+        let certificate =
+            stream.certificate().map(|it| ClientCertificate::parse(it).unwrap_or_default());
+        let shared = self.shared()?;
+        slot.admit_before_login(EvictionClass::Nobody);
+        slot.count_accepted();
+        let peer = Peer { address, certificate, slot: Some(slot.handle().clone()) };
+        connection::serve(shared, stream, peer).await
+    }
+}

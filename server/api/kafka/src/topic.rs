@@ -1,0 +1,98 @@
+//! A topic, its name, and the record that describes it.
+//!
+//! The record is text with one `name=value` per line: `version` (1), `id`, `partitions`, and then the
+//! topic's settings.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use service::topics::Refusal;
+
+use crate::failure::Failure;
+use crate::options::PARTITIONS_MAX;
+use crate::settings::Settings;
+
+const NAME_BYTES_MAX: usize = 249;
+
+/// A topic with a record, or a native log that appears as a topic with one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Topic {
+    pub(crate) name: String,
+    /// A random number that distinguishes the topic from earlier ones with its name. A restore keeps
+    /// it. It is 0 for a native log.
+    pub(crate) id: u64,
+    pub(crate) partitions: u32,
+    pub(crate) settings: Settings,
+}
+
+impl Topic {
+    /// Describes the native log `name`.
+    pub(crate) fn of_log(name: &str) -> Topic {
+        Topic { name: name.to_owned(), id: 0, partitions: 1, settings: Settings::default() }
+    }
+
+    /// Decodes the record of the topic `name`.
+    pub(crate) fn decode(name: &str, record: &[u8]) -> Option<Topic> {
+        let mut lines = str::from_utf8(record).ok()?.lines().map(|line| line.split_once('='));
+        let mut number = |expected| match lines.next()?? {
+            (name, value) if name == expected => value.parse::<u64>().ok().filter(|it| *it > 0),
+            _ => None,
+        };
+        number("version").filter(|version| *version == 1)?;
+        let id = number("id")?;
+        let partitions =
+            number("partitions")?.try_into().ok().filter(|it| *it <= PARTITIONS_MAX)?;
+        Some(Topic {
+            name: name.to_owned(),
+            id,
+            partitions,
+            settings: lines.collect::<Option<_>>()?,
+        })
+    }
+
+    /// Encodes the topic's record.
+    pub(crate) fn encode(&self) -> String {
+        let mut record = format!("version=1\nid={}\npartitions={}\n", self.id, self.partitions);
+        for (name, value) in self.settings.iter() {
+            writeln!(record, "{name}={value}").expect("a string has room");
+        }
+        record
+    }
+
+    pub(crate) fn is_native_log(&self) -> bool {
+        self.id == 0
+    }
+
+    /// Returns the name of a partition's log.
+    pub(crate) fn log(&self, partition: i32) -> Result<Bytes, Failure> {
+        let partition = u32::try_from(partition).ok().filter(|it| *it < self.partitions);
+        Ok(self.log_name(partition.ok_or(Refusal::NoLog)?))
+    }
+
+    /// Iterates over the names of the logs from the partition `first` on.
+    pub(crate) fn logs_from(&self, first: u32) -> impl Iterator<Item = Bytes> {
+        (first..self.partitions).map(|partition| self.log_name(partition))
+    }
+
+    fn log_name(&self, partition: u32) -> Bytes {
+        let name = &self.name;
+        if self.is_native_log() { name.clone() } else { format!("{name}/{partition}") }.into()
+    }
+}
+
+/// Fails unless `name` is valid for a topic.
+pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len())
+        && !matches!(name, "." | "..")
+        && name.bytes().all(is_legal)
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "invalid topic name: a name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, `.`, `_` or `-`, \
+         and is neither `.` nor `..`"
+    );
+    Err(Failure::new(ResponseError::InvalidTopicException, message))
+}

@@ -1,0 +1,12 @@
+//! Tests the Kafka port against a simulated cluster.
+
+#![cfg(test)]
+
+mod fetch;
+mod groups;
+mod harness;
+mod logins;
+mod native;
+mod produce;
+mod requests;
+mod topics;

@@ -1,0 +1,126 @@
+//! The operations on logs as the partitions of Kafka's topics. They name messages by their offsets,
+//! and pass record batches through unchanged.
+
+use bytes::Bytes;
+use protocol::{StoredBatch, kind};
+use records::CheckedBatch;
+pub use state::{Permission, TOPIC_RECORDS, Verb, topic_record_name};
+
+/// A fetch returns at most this many bytes, or else one batch.
+pub const FETCH_BYTES_MAX: usize = 4 << 20;
+
+/// An operation whose result is a [`TopicReply`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TopicOp {
+    /// Appends a batch to a log that exists. Answered with [`TopicReply::Produced`].
+    Produce {
+        /// The log's name.
+        log: Bytes,
+        /// The batch.
+        batch: CheckedBatch,
+        /// Whether an idempotent producer that the log does not know may start at any sequence
+        /// number. Must be false while an earlier batch of that producer is unacknowledged.
+        may_resume: bool,
+    },
+    /// A linearizable read of several logs. Answered with [`TopicReply::Fetched`].
+    Fetch(Fetch),
+    /// Waits until one of the logs no longer has this ID and this end, or until
+    /// [`Handle::end_wait`](crate::Handle::end_wait). Answered with [`TopicReply::Changed`].
+    Await(Vec<(Bytes, Bounds)>),
+}
+
+/// A read of the next batches of several logs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fetch {
+    /// The logs, in the order in which they get a share of `bytes_max`.
+    pub partitions: Vec<PartitionRead>,
+    /// The limit on all batches. The first batch of the result may exceed every limit.
+    pub bytes_max: usize,
+    /// Whether an earlier fetch for the same request has succeeded, so that this node is current.
+    pub is_continued: bool,
+}
+
+/// The part of a [`Fetch`] for one log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartitionRead {
+    /// The log's name.
+    pub log: Bytes,
+    /// The offset of the first message to read. `None` reads only the log's bounds, for which the
+    /// permission to write suffices too. An offset outside the bounds gets no batches.
+    pub offset: Option<u64>,
+    /// The limit on this log's batches.
+    pub bytes_max: usize,
+    /// Lets the read skip batches in which every timestamp is lower.
+    pub timestamp_ms_min: u64,
+}
+
+/// The result of a [`TopicOp`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TopicReply {
+    /// The offset of the batch's first record. A repeated batch gets that of the original.
+    Produced(Result<u64, Refusal>),
+    /// The pages, in the order of the fetch.
+    Fetched(Vec<Result<PartitionPage, Refusal>>),
+    /// A log has changed.
+    Changed,
+}
+
+/// The reason why an operation on one log had no effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// The log does not exist.
+    NoLog,
+    /// An unfinished restore makes the log unavailable.
+    Restoring,
+    /// The log knows a higher epoch of the producer.
+    Fenced,
+    /// The batch is neither the producer's next one nor one of its last five.
+    OutOfOrder,
+}
+
+/// The retained messages of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Bounds {
+    /// Distinguishes the log from earlier ones with its name.
+    pub id: u64,
+    /// The offset of the first retained message.
+    pub start: u64,
+    /// The offset that the next message gets.
+    pub end: u64,
+}
+
+/// Consecutive batches of a log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartitionPage {
+    /// The log's bounds.
+    pub bounds: Bounds,
+    /// The offset from which the next page is read.
+    pub next: u64,
+    /// The batches, each with the offset of its first message. The first one may begin below the
+    /// requested offset.
+    pub batches: Vec<(u64, StoredBatch)>,
+}
+
+impl TopicOp {
+    pub(crate) fn kind(&self) -> u8 {
+        if matches!(self, TopicOp::Produce { .. }) { kind::LOG_WRITE } else { kind::LOG_READ }
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let named = |log: &Bytes| size_of::<PartitionRead>() + log.len();
+        match self {
+            TopicOp::Produce { batch, .. } => batch.stored().len(),
+            TopicOp::Fetch(fetch) => fetch.partitions.iter().map(|it| named(&it.log)).sum(),
+            TopicOp::Await(logs) => logs.iter().map(|(log, _)| named(log)).sum(),
+        }
+    }
+}
+
+impl TopicReply {
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let TopicReply::Fetched(pages) = self else { return 0 };
+        let batches = pages.iter().flatten().flat_map(|page| &page.batches);
+        size_of_val(&pages[..])
+            + batches.map(|it| size_of_val(it) + it.1.bytes.len()).sum::<usize>()
+    }
+}

@@ -1,0 +1,75 @@
+//! Executes the [operations on partitions](TopicOp).
+
+use protocol::{Error, IfNotLeader};
+use replica::Answer;
+use state::{AbortReason, Outcome, Permission};
+
+use super::Dispatcher;
+use super::inflight::{PendingRequest, Read, Slot};
+use crate::api::op_result::OpResult;
+use crate::api::sink::ReplySink;
+use crate::api::topics::{Refusal, TopicOp, TopicReply};
+use crate::read::Query;
+use crate::write::{Plan, plan_produce};
+
+impl<S: ReplySink> Dispatcher<S> {
+    pub(super) fn start_topic(&mut self, pending: PendingRequest, op: TopicOp) {
+        let is_read = matches!(&op, TopicOp::Fetch(fetch) if !fetch.is_continued);
+        if let Err(error) = self.admit(is_read) {
+            return self.fail(pending, error);
+        }
+        match op {
+            TopicOp::Produce { log, batch, may_resume } => {
+                match plan_produce((&log, &batch, may_resume), &self.authorizer, &mut self.commands)
+                {
+                    Ok(Plan::Write { room, level, .. }) => {
+                        self.propose_encoded(
+                            Slot::Produce(pending),
+                            IfNotLeader::Relay,
+                            room,
+                            level,
+                        );
+                    }
+                    Ok(_) => unreachable!("an append is a write"),
+                    Err(error) => self.reject(pending, error),
+                }
+            }
+            TopicOp::Fetch(fetch) => {
+                let read = Read { pending, query: Query::Partitions(Box::new(fetch)) };
+                if is_read { self.queue_read(read) } else { self.confirmed.push(read) }
+            }
+            TopicOp::Await(logs) => {
+                self.confirmed.push(Read { pending, query: Query::Await(logs) });
+            }
+        }
+    }
+
+    pub(super) fn complete_produce(&mut self, pending: PendingRequest, answer: Answer) {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "all else is an ordinary error")]
+        let result = match answer {
+            Answer::Outcome(Outcome::Appended { position: offset, .. }) => Ok(offset),
+            Answer::Outcome(Outcome::TransactionUndone { why, .. }) => Err(match why {
+                AbortReason::LogReplaced => Refusal::NoLog,
+                AbortReason::LogRestoring => Refusal::Restoring,
+                AbortReason::Fenced => Refusal::Fenced,
+                AbortReason::OutOfOrder => Refusal::OutOfOrder,
+                _ => return self.complete(pending, answer),
+            }),
+            _ => return self.complete(pending, answer),
+        };
+        self.reply_value(pending, OpResult::Topic(TopicReply::Produced(result)));
+    }
+
+    /// See [`Handle::permits`](crate::Handle::permits).
+    pub(crate) fn permits(&mut self, permission: &Permission<'_>) -> Result<bool, Error> {
+        self.admit(false)?;
+        self.authorizer.check_current()?;
+        self.authorizer.check_restored()?;
+        Ok(self.authorizer.permits(permission))
+    }
+
+    /// See [`Handle::check`](crate::Handle::check).
+    pub(crate) fn check(&mut self, permission: &Permission<'_>) -> Result<(), Error> {
+        if self.permits(permission)? { Ok(()) } else { self.authorizer.check(permission) }
+    }
+}
