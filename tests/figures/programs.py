@@ -14,7 +14,7 @@ from interop import java_tools, programs
 from logs import brokers
 
 # The sources of the servers and of the load generators.
-SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "tests/interop/etcd/load", "tests/interop/kafka", "tests/logs"]
+SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock", "tests/interop/etcd/load", "tests/interop/kafka/load", "tests/logs"]
 
 
 def version(file: Path, pattern: str) -> str:

@@ -332,8 +332,6 @@ RELEASE_SUITES = {
     "etcd3gw": ("", 45),
     "go-client": ("", 30),
     "grpcio": ("", 15),
-    "kafka": ("", 180),
-    "kafka-import": ("", 120),
     "kazoo": ("--only '^test_(election|lock|queue|watchers)$'", 45),
     "kube-apiserver": ("--jobs 1", 60),
     "kubernetes": ("--minutes 1.5", 240),
@@ -350,6 +348,8 @@ RELEASE_SUITES = {
     "zookeeper-client": ("--only '^(AsyncOps|MultiOperation|PersistentWatcher|Stat)Test$' --jobs 1", 60),
     "zookeeper-differential": ("--requests 20000 --jobs 1", 45),
     "zookeeper-import": ("--scale 0.05", 40),
+    "zookeeper-kafka": ("", 180),
+    "zookeeper-kafka-import": ("", 120),
 }
 # The tests of a check that are timing targets. `degraded` reports a missed target under the name of its condition.
 TIMING_TESTS = {

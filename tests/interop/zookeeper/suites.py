@@ -47,9 +47,8 @@ def lock(options: Options) -> list[Job]:
 
 
 def kafka_job(scenario: str) -> Job:
-    return job(
-        scenario, script("kafka.scenarios", java_tools.class_path([KAFKA, KAFKA_LOGGER]), java_tools.build("kafka/driver"), scenario), 1500
-    )
+    broker, driver = java_tools.class_path([KAFKA, KAFKA_LOGGER]), java_tools.build("kafka_broker/driver")
+    return job(scenario, script("kafka_broker.scenarios", broker, driver, scenario), 1500)
 
 
 def clickhouse(_: Options) -> list[Job]:
@@ -60,7 +59,7 @@ SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "zookeeper-import": live_import,
     "zookeeper-differential": differential,
     "zookeeper-lock": lock,
-    "kafka": lambda _: [kafka_job("faults")],
-    "kafka-import": lambda _: [kafka_job("import")],
+    "zookeeper-kafka": lambda _: [kafka_job("faults")],
+    "zookeeper-kafka-import": lambda _: [kafka_job("import")],
     "clickhouse": clickhouse,
 }

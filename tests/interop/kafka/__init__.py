@@ -1,1 +1,0 @@
-"""Kafka as a client of the ZooKeeper API."""

@@ -1,0 +1,1 @@
+"""Kafka's broker as a client of the ZooKeeper API."""
