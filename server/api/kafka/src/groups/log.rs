@@ -1,0 +1,199 @@
+//! The log of one group: replays it, appends to it, and keeps it short.
+//!
+//! A *change* is a sequence of records that takes effect as a whole. It is split into messages that
+//! each fit into one write. A *snapshot* is a change that replaces the whole state.
+//!
+//! - The log begins with a snapshot.
+//! - Every write requires the last position that this coordinator knows, which fences a former one.
+//! - A trim is part of such a write, and keeps the last complete snapshot.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use protocol::{
+    Error, ErrorCode, KeyRange, LogAction, LogRequest, LogResponse, LogStart, LogStatus, LogWrite,
+};
+use service::budget::{Pool, Reservation};
+use service::{LogVersion, Service, Topics};
+
+use super::record::{Record, Stored};
+use crate::broker::Broker;
+use crate::own_logs;
+
+const VERSION: u8 = 1;
+/// The flags of a message: it is the first or the last one of its change, or part of a snapshot.
+const FIRST: u8 = 1;
+const LAST: u8 = 2;
+const SNAPSHOT: u8 = 4;
+
+/// An upper bound of what a message and its batch add to the bytes of a change.
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
+const WRITE_BYTES_MAX: usize = 1 << 20;
+/// A snapshot is due when the changes since the last one exceed its size by this much.
+const SLACK_BYTES: usize = 32 << 10;
+/// No coordinator lets a log grow this large, but a native client with `write` on it could.
+const LOG_BYTES_MAX: usize = 256 << 20;
+
+const MISSING: LogVersion = LogVersion { id: 0, last: 0 };
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadError {
+    #[error("the log is temporarily unavailable: {0}")]
+    Unavailable(#[from] Error),
+    #[error("the log is corrupt: {0}; restore it, or delete it with `holdfast log delete`")]
+    Corrupt(String),
+}
+
+pub(super) struct GroupLog {
+    service: Arc<Service>,
+    name: Bytes,
+    version: LogVersion,
+    /// The size of the last complete snapshot, if there is one.
+    snapshot_bytes: Option<usize>,
+    /// The size of the changes since a snapshot was last begun. A snapshot that fails halfway, as on
+    /// a full disk, is thus not repeated at once.
+    change_bytes: usize,
+    /// The position of the last complete snapshot, until a write has trimmed what precedes it.
+    trim_before: Option<u64>,
+}
+
+impl GroupLog {
+    /// Reads the log linearizably, and charges `memory` meanwhile. Returns no state if the group does
+    /// not exist.
+    pub(super) async fn load(
+        service: &Arc<Service>,
+        name: &Bytes,
+        memory: &mut Reservation,
+    ) -> Result<(GroupLog, Option<Stored>), LoadError> {
+        let mut log = GroupLog {
+            service: Arc::clone(service),
+            name: name.clone(),
+            version: MISSING,
+            snapshot_bytes: None,
+            change_bytes: 0,
+            trim_before: None,
+        };
+        let (mut statuses, _) = list(service, KeyRange::key(name.clone())).await?;
+        let Some(status) = statuses.pop() else { return Ok((log, None)) };
+        let bytes = usize::try_from(status.bytes).unwrap_or(usize::MAX);
+        if bytes > LOG_BYTES_MAX {
+            return Err(LoadError::Corrupt(format!("{bytes} bytes exceed {LOG_BYTES_MAX}")));
+        }
+        if status.messages == 0 && status.last != 0 && !status.is_restoring {
+            return Err(LoadError::Corrupt("all its messages are trimmed".to_owned()));
+        }
+        memory.hold(0);
+        if !memory.has_room(Pool::Requests, bytes) {
+            let message = "the node has no memory to read it";
+            return Err(Error::not_done(ErrorCode::ResourceExhausted, message).into());
+        }
+        memory.hold(bytes);
+        let messages = own_logs::read(service, name, LogStart::Beginning).await?;
+        log.version = messages.version;
+        let stored = log.replay(&messages.values).map_err(|position| {
+            LoadError::Corrupt(format!("the message at position {position} is no valid change"))
+        })?;
+        Ok((log, stored))
+    }
+
+    /// Returns whether the log in this node's state is the one that was loaded and written.
+    pub(super) fn is_current(&self) -> bool {
+        Topics::of(&self.service).version(&self.name).unwrap_or(MISSING) == self.version
+    }
+
+    /// Stores `change`, or a snapshot of `state`, to which that change was applied. After an error,
+    /// the log must be loaded again.
+    pub(super) async fn store(&mut self, change: &[u8], state: &Stored) -> Result<(), Error> {
+        self.change_bytes += change.len() + MESSAGE_OVERHEAD_BYTES;
+        if self.snapshot_bytes.is_some_and(|bytes| self.change_bytes <= bytes + SLACK_BYTES) {
+            return self.append(change, 0).await.map(drop);
+        }
+        let (snapshot, was_empty) = (state.snapshot(), self.version.last == 0);
+        let first = self.append(&snapshot, SNAPSHOT).await?;
+        (self.snapshot_bytes, self.change_bytes) = (Some(snapshot.len()), 0);
+        self.trim_before = (!was_empty).then_some(first);
+        Ok(())
+    }
+
+    /// Deletes the log, unless another coordinator has written to it.
+    pub(super) async fn delete(&self, broker: &Broker) -> Result<(), Error> {
+        let fence = own_logs::append([[VERSION, FIRST]], Some(self.version.last));
+        match self.write([fence, LogAction::Delete]).await {
+            // A full disk refuses the append, but also those of any other coordinator.
+            Err(error) if error.code == ErrorCode::ResourceExhausted => {
+                if broker.catch_up().await.is_err() || !self.is_current() {
+                    return Err(error);
+                }
+                self.write([LogAction::Delete]).await.map(drop)
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Appends a change, and returns the position of its first message.
+    async fn append(&mut self, change: &[u8], kind: u8) -> Result<u64, Error> {
+        let write_bytes = (self.service.limits().value_bytes_max as usize).min(WRITE_BYTES_MAX);
+        let mut parts = change.chunks(write_bytes.saturating_sub(MESSAGE_OVERHEAD_BYTES).max(1));
+        let mut first = None;
+        while let Some(part) = parts.next() {
+            let starts = if first.is_none() { FIRST } else { 0 };
+            let ends = if parts.len() == 0 { LAST } else { 0 };
+            let message = [&[VERSION, kind | starts | ends], part].concat();
+            let append = own_logs::append([message], Some(self.version.last));
+            let trim = self.trim_before.take().map(|before| LogAction::Trim { before });
+            self.version.last = self.write([append].into_iter().chain(trim)).await?;
+            first.get_or_insert(self.version.last);
+        }
+        if self.version.id == MISSING.id {
+            self.version.id = Topics::of(&self.service).version(&self.name).unwrap_or(MISSING).id;
+        }
+        Ok(first.expect("a change has a record"))
+    }
+
+    async fn write(&self, actions: impl IntoIterator<Item = LogAction>) -> Result<u64, Error> {
+        own_logs::write(&self.service, LogWrite::new(self.name.clone(), actions)).await
+    }
+
+    /// Applies the complete changes. Fails with the position of the first invalid message.
+    fn replay(&mut self, messages: &[(u64, Bytes)]) -> Result<Option<Stored>, u64> {
+        let (mut stored, mut unfinished) = (None, None);
+        for &(position, ref message) in messages {
+            let [VERSION, flags @ 0..8, ref part @ ..] = message[..] else { return Err(position) };
+            let is_snapshot = flags & SNAPSHOT != 0;
+            self.change_bytes = if is_snapshot {
+                0
+            } else {
+                self.change_bytes + part.len() + MESSAGE_OVERHEAD_BYTES
+            };
+            let (first, mut change) = match flags & FIRST {
+                0 => unfinished.take().ok_or(position)?,
+                _ => (position, Vec::new()),
+            };
+            change.extend_from_slice(part);
+            if flags & LAST == 0 {
+                unfinished = Some((first, change));
+                continue;
+            }
+            unfinished = None;
+            if is_snapshot {
+                (stored, self.snapshot_bytes) = (Some(Stored::default()), Some(change.len()));
+                self.trim_before = (first != messages[0].0).then_some(first);
+            }
+            let (state, mut records) = (stored.as_mut().ok_or(first)?, &change[..]);
+            while !records.is_empty() {
+                state.apply(Record::decode(&mut records).ok_or(first)?);
+            }
+        }
+        Ok(stored)
+    }
+}
+
+/// Lists one page of logs linearizably, and returns whether more follow.
+pub(super) async fn list(
+    service: &Arc<Service>,
+    names: KeyRange,
+) -> Result<(Vec<LogStatus>, bool), Error> {
+    let response = own_logs::request(service, LogRequest::List(names)).await?;
+    let LogResponse::List { logs, more } = response else { unreachable!("a list answers a list") };
+    Ok((logs, more))
+}
