@@ -28,7 +28,8 @@ const SNAPSHOT: u8 = 4;
 
 /// An upper bound of what a message and its batch add to the bytes of a change.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
-const WRITE_BYTES_MAX: usize = 1 << 20;
+/// The limit of one write, which keeps a large group from delaying other clients.
+const WRITE_BYTES_MAX: usize = 128 << 10;
 /// A snapshot is due when the changes since the last one exceed its size by this much.
 const SLACK_BYTES: usize = 32 << 10;
 /// No coordinator lets a log grow this large, but a native client with `write` on it could.

@@ -374,7 +374,7 @@ impl Rebalancer {
         }
         if self.state == State::Stable && self.select_protocol() == self.protocol {
             self.store();
-            // A member that saw itself as the leader would compute assignments that nobody gets.
+            // A member that saw itself as the leader would compute assignments in vain.
             let response = self.joined(&id).with_leader(old_leader).with_members(Vec::new());
             return self.outbox.push(waiter, Ok(response));
         }
