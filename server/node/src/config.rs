@@ -23,6 +23,7 @@ mod etcd;
 mod file;
 mod foreign;
 mod jwt;
+mod kafka;
 mod layers;
 mod listen;
 mod memory;
@@ -36,6 +37,7 @@ mod zookeeper;
 pub use self::api_tls::ApiTls;
 pub use self::etcd::EtcdConfig;
 pub use self::jwt::JwtConfig;
+pub use self::kafka::KafkaConfig;
 pub use self::zookeeper::ZooKeeperConfig;
 pub(crate) use effective::literal;
 pub use error::{ConfigError, ConfigErrors};
@@ -203,6 +205,8 @@ pub struct NodeConfig {
     pub etcd: EtcdConfig,
     /// The port that serves ZooKeeper's client protocol.
     pub zookeeper: ZooKeeperConfig,
+    /// The port that serves Kafka's client protocol.
+    pub kafka: KafkaConfig,
     /// The I/O backend for the log.
     pub io: IoBackend,
     /// Maximum size of a value, in bytes. The limit can be set from 1 B to 8 MiB.

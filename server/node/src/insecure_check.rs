@@ -21,8 +21,8 @@ pub(crate) enum Verdict {
 /// Checks whether any listen address is reachable from other machines without TLS, and whether the
 /// flags permit that.
 pub(crate) fn check(config: &NodeConfig) -> Verdict {
-    // `--metrics-listen` is exempt, because it serves only public data. `check_api` covers the etcd
-    // and ZooKeeper ports.
+    // `--metrics-listen` is exempt, because it serves only public data. `check_api` covers the
+    // etcd, ZooKeeper and Kafka ports.
     let kinds = [PortKind::Client, PortKind::Peer, PortKind::Admin];
     let open = kinds.into_iter().filter_map(|kind| reachable(config, kind, |_| true));
     let open = open.collect::<Vec<_>>().join(" and ");
@@ -64,7 +64,13 @@ pub(crate) fn check_zookeeper(config: &NodeConfig) -> Verdict {
     }
 }
 
-/// Checks whether other machines can reach the etcd or ZooKeeper port without TLS or without a
+/// Checks the exposure of the Kafka port.
+pub(crate) fn check_kafka(config: &NodeConfig) -> Verdict {
+    let kafka = &config.kafka;
+    check_api(config, PortKind::Kafka, kafka.tls.as_ref(), kafka.plaintext)
+}
+
+/// Checks whether other machines can reach the port of an API without TLS or without a
 /// client certificate. `--insecure` and `--tls-optional` do not apply.
 fn check_api(
     config: &NodeConfig,
@@ -159,6 +165,19 @@ mod tests {
         assert_eq!(verdict(&[open, cert, key, ca]), Verdict::None);
         let migrating = [open, cert, key, ca, ("zookeeper-tls-optional", "true")];
         assert!(matches!(verdict(&migrating), Verdict::Warned(_)));
+    }
+
+    #[test]
+    fn reachable_kafka_port_requires_tls_or_its_own_flag() {
+        let open = ("kafka-listen", "10.0.0.1:9092");
+        let [cert, key, ca] = CERTIFICATES;
+        let verdict = |flags: &[_]| check_kafka(&config(flags));
+        assert_eq!(verdict(&[("kafka-listen", "127.0.0.1:9092")]), Verdict::None);
+        assert!(matches!(verdict(&[open, ("insecure", "true")]), Verdict::Refused(_)));
+        assert!(matches!(verdict(&[open, ("kafka-plaintext", "true")]), Verdict::Warned(_)));
+        assert_eq!(verdict(&[open, cert, key, ca]), Verdict::None);
+        let optional = [open, cert, key, ca, ("kafka-client-certs", "optional")];
+        assert!(matches!(verdict(&optional), Verdict::Warned(_)));
     }
 
     /// Regression test: with `--join`, a node served plaintext to other machines without the flag.

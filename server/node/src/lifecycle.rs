@@ -120,6 +120,10 @@ fn run_on(
             let server = zookeeper::Server::new(options, zookeeper_counters, Arc::clone(phase));
             accepting.spawn(server.accept(listener, Arc::clone(&acceptor)));
         }
+        if let Some(listener) = take(PortKind::Kafka)? {
+            let server = kafka::Server::new(config.kafka.options.clone(), Arc::clone(phase));
+            accepting.spawn(server.accept(listener, Arc::clone(&acceptor)));
+        }
         if let Some(listener) = take(PortKind::Client)? {
             accepting.spawn(acceptor.run_native(listener, Arc::clone(phase)));
         }
@@ -214,7 +218,7 @@ mod tests {
 
     use super::replica_thread::{join, spawn};
     use super::*;
-    use crate::config::{EtcdConfig, ZooKeeperConfig};
+    use crate::config::{EtcdConfig, KafkaConfig, ZooKeeperConfig};
 
     /// The configuration of a single-node cluster on ephemeral ports.
     fn config(data: &Path) -> NodeConfig {
@@ -325,13 +329,14 @@ mod tests {
             metrics_listen: Some(name()),
             etcd: EtcdConfig { listen: Some(name()), ..EtcdConfig::default() },
             zookeeper: ZooKeeperConfig { listen: Some(name()), ..ZooKeeperConfig::default() },
+            kafka: KafkaConfig { listen: Some(name()), ..KafkaConfig::default() },
             ..config(data.path())
         };
         let two = |_: &str| Ok(vec![([127, 0, 0, 1], 0).into(), ([127, 0, 0, 2], 0).into()]);
         let listeners = Listeners::bind(&config, &two).unwrap();
         let sockets = PortKind::ALL.into_iter().flat_map(|kind| listeners.duplicate(kind).unwrap());
         let addresses: Vec<_> = sockets.map(|socket| socket.local_addr().unwrap()).collect();
-        assert_eq!(addresses.len(), 12);
+        assert_eq!(addresses.len(), 14);
         let ((handle, stop), phase) = (Stop::manual(), Arc::new(RwLock::new(Phase::Opening)));
         let main = move || run_on(&config, &Ports::default(), listeners, stop, &phase);
         let node = spawn("node", main).unwrap();

@@ -25,6 +25,8 @@ pub struct Ports {
     pub(crate) etcd: Port,
     /// The ZooKeeper port.
     pub(crate) zookeeper: Port,
+    /// The Kafka port.
+    pub(crate) kafka: Port,
     /// Outgoing connections to peers.
     pub(crate) dialler: Dialler,
     /// The certificates, keys and CAs used with clients and with peers. Empty without TLS.
@@ -46,7 +48,7 @@ impl Ports {
     /// TCP.
     pub(crate) fn load(config: &NodeConfig) -> Result<Ports, FileError> {
         let revocations = load_revocations(config)?;
-        // The clients of both APIs need TLS 1.2, which only a port for HTTP accepts.
+        // The clients of these APIs need TLS 1.2, which only a port for HTTP accepts.
         let load = |tls: &Option<ApiTls>, is_optional| match tls {
             Some(ApiTls { identity, callers, allows_invalid, .. }) => Port::load_with_revocations(
                 identity,
@@ -60,20 +62,22 @@ impl Ports {
         };
         let etcd = load(&config.etcd.tls, false)?;
         let zookeeper = load(&config.zookeeper.tls, config.zookeeper.tls_optional)?;
+        let kafka = load(&config.kafka.tls, false)?;
         let Some(tls) = &config.tls else {
-            return Ok(Ports { etcd, zookeeper, revocations, ..Ports::default() });
+            return Ok(Ports { etcd, zookeeper, kafka, revocations, ..Ports::default() });
         };
         let host = |address: &String| host_of(address).to_owned();
         let advertised = Some(&config.advertise).filter(|address| !is_wildcard(address));
         let server = Role::Server { host: advertised.map(host) };
         let own = config.peers.get(&config.id);
         let peer = Role::Peer { host: own.map(host), has_peers: config.peers.len() > 1 };
-        Ok(Ports { etcd, zookeeper, ..Ports::with_roles(tls, server, peer, revocations)? })
+        Ok(Ports { etcd, zookeeper, kafka, ..Ports::with_roles(tls, server, peer, revocations)? })
     }
 
-    /// The credentials of all ports, including those for etcd and ZooKeeper.
+    /// The credentials of all ports, including those for etcd, ZooKeeper and Kafka.
     pub(crate) fn all_credentials(&self) -> impl Iterator<Item = &Credentials> {
-        let of_apis = [&self.etcd, &self.zookeeper].into_iter().filter_map(Port::credentials);
+        let of_apis =
+            [&self.etcd, &self.zookeeper, &self.kafka].into_iter().filter_map(Port::credentials);
         self.credentials.iter().chain(of_apis)
     }
 
@@ -98,6 +102,7 @@ impl Ports {
             PortKind::Admin => self.admin.clone(),
             PortKind::Etcd if has_tls => self.etcd.clone(),
             PortKind::ZooKeeper if has_tls => self.zookeeper.clone(),
+            PortKind::Kafka => self.kafka.clone(),
             PortKind::Metrics | PortKind::Etcd | PortKind::ZooKeeper => Port::default(),
         }
     }
@@ -124,6 +129,7 @@ impl Ports {
             peers: Port::with_credentials(&peers, ClientAuth::Peer, takes_both),
             etcd: Port::default(),
             zookeeper: Port::default(),
+            kafka: Port::default(),
             dialler: Dialler { tls: Some(Connector::with_credentials(&peers)), takes_both },
             credentials: vec![clients, peers],
             revocations,
@@ -180,7 +186,7 @@ fn revocation_files(config: &NodeConfig) -> RevocationFiles {
         files.cas.extend([tls.ca.clone(), tls.peer_ca.clone()]);
         files.chains.extend(tls.presented_files());
     }
-    for tls in config.etcd.tls.iter().chain(&config.zookeeper.tls) {
+    for tls in config.api_tls().into_iter().filter_map(|(_, tls)| tls) {
         files.lists.extend(tls.crl.clone());
         files.cas.extend(tls.callers.ca().cloned());
         files.chains.push(tls.identity.cert.clone());

@@ -12,7 +12,7 @@ const LONG_ABOUT: &str = "\
 Starts a local cluster with one server process per node. When the cluster accepts requests, it \
 prints `ready ADDR,ADDR,…` and some commands to try. Client ports start at --base-port, peer ports \
 10 higher, admin HTTP ports (console, metrics and health checks) 20 higher, etcd ports 30 \
-higher, and ZooKeeper ports 40 higher.
+higher, ZooKeeper ports 40 higher, and Kafka ports 50 higher.
 
 The cluster has the same guarantees as in production: a write is acknowledged only after it is \
 durable on a majority of the nodes. A node that exits is reported but not restarted, so you can \

@@ -100,6 +100,8 @@ fn serve(args: &Args, loaded: &Loaded, log: &LogOutput) -> Result<(), Failure> {
         "metrics-listen",
         "etcd-listen",
         "zookeeper-listen",
+        "kafka-listen",
+        "kafka-advertise",
         // The hash would let a reader of the log guess the password offline.
         "zookeeper-super-digest",
     ];
@@ -113,6 +115,8 @@ fn serve(args: &Args, loaded: &Loaded, log: &LogOutput) -> Result<(), Failure> {
         metrics_listen = config.metrics_listen,
         etcd_listen = config.etcd.listen,
         zookeeper_listen = config.zookeeper.listen,
+        kafka_listen = config.kafka.listen,
+        kafka_advertise = config.kafka.advertised(),
         settings = loaded.overrides(&fields),
         "starting"
     );

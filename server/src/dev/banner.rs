@@ -32,6 +32,12 @@ pub(super) fn text(plan: &Plan, cluster_dir: &ClusterDir, nodes: &Nodes) -> Stri
     let zookeeper_cli = addresses(Api::ZooKeeper).map_or_else(String::new, |servers| {
         format!("\nOr with any ZooKeeper client:\n  zkCli.sh -server {servers} ls /\n")
     });
+    let kcat = addresses(Api::Kafka).map_or_else(String::new, |brokers| {
+        format!(
+            "\nOr with any Kafka client:\n  echo hello | kcat -b {brokers} -P -t greetings\n  \
+             kcat -b {brokers} -C -t greetings -e\n"
+        )
+    });
     let fate = if cluster_dir.is_temporary() {
         "removed on exit; use --dir to keep them"
     } else {
@@ -46,7 +52,7 @@ Try it in another terminal:
   {holdfast} range gr
   {holdfast} lock job -- sh -c 'echo fencing token $HOLDFAST_FENCE'
   {holdfast} status
-{etcdctl}{zookeeper_cli}
+{etcdctl}{zookeeper_cli}{kcat}
 Web console: http://{admin}/
 {others}Prometheus metrics: http://{admin}/metrics
 

@@ -133,6 +133,8 @@ impl Node {
             .env_remove("HOLDFAST_ETCD_LISTEN")
             .env_remove("HOLDFAST_ETCD_ADVERTISE")
             .env_remove("HOLDFAST_ZOOKEEPER_LISTEN")
+            .env_remove("HOLDFAST_KAFKA_LISTEN")
+            .env_remove("HOLDFAST_KAFKA_ADVERTISE")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log_file)

@@ -25,6 +25,7 @@ const BLOCK_PORTS: usize = 250;
 pub(super) enum Api {
     Etcd,
     ZooKeeper,
+    Kafka,
 }
 
 /// The size, ports and I/O backend of the cluster to start.
@@ -38,13 +39,14 @@ pub(super) struct Plan {
 }
 
 impl Api {
-    pub(super) const ALL: [Api; 2] = [Api::Etcd, Api::ZooKeeper];
+    pub(super) const ALL: [Api; 3] = [Api::Etcd, Api::ZooKeeper, Api::Kafka];
 
     /// The flag of `serve` that opens the API's port.
     pub(super) fn flag(self) -> &'static str {
         match self {
             Api::Etcd => "--etcd-listen",
             Api::ZooKeeper => "--zookeeper-listen",
+            Api::Kafka => "--kafka-listen",
         }
     }
 
@@ -52,6 +54,7 @@ impl Api {
         match self {
             Api::Etcd => "etcd",
             Api::ZooKeeper => "ZooKeeper",
+            Api::Kafka => "Kafka",
         }
     }
 
@@ -60,6 +63,7 @@ impl Api {
         match self {
             Api::Etcd => 30,
             Api::ZooKeeper => 40,
+            Api::Kafka => 50,
         }
     }
 }

@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{Dir, Process, Run, holdfast, program, run};
 
-/// Returns a `--base-port` at which the five ports of each of three nodes are free.
+/// Returns a `--base-port` at which the six ports of each of three nodes are free.
 fn base_port() -> u16 {
-    ports::reserve(43).unwrap()
+    ports::reserve(53).unwrap()
 }
 
 /// A running `holdfast dev`.
@@ -117,6 +117,8 @@ fn clusters_that_start_together_pick_free_ports_and_print_them() {
         assert_eq!(keys.expect(0, &[]).text(), format!("{key}\n"));
         cluster.read_until(|line| line.contains("etcdctl --endpoints 127.0.0.1:"));
         cluster.read_until(|line| line.contains("zkCli.sh -server 127.0.0.1:"));
+        let port: u16 = endpoint.rsplit_once(':').unwrap().1.parse().unwrap();
+        cluster.read_until(|line| line.contains(&format!("kcat -b 127.0.0.1:{} ", port + 50)));
     }
     for cluster in clusters {
         cluster.stop(Signal::TERM).expect(0, &[]);

@@ -24,6 +24,7 @@ mod history;
 mod history_transfer;
 mod inputs;
 mod json;
+mod kafka;
 mod keys;
 mod lock;
 mod locks;

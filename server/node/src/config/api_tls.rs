@@ -1,11 +1,11 @@
-//! The TLS configuration of the ports that serve the etcd and ZooKeeper APIs.
+//! The TLS configuration of the ports that serve the etcd, ZooKeeper and Kafka APIs.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use tls::{Callers, IdentityFiles};
 
-/// The TLS configuration of the etcd port or the ZooKeeper port.
+/// The TLS configuration of the etcd, ZooKeeper or Kafka port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ApiTls {
     /// The certificate and key that the node presents to clients.
@@ -18,7 +18,7 @@ pub struct ApiTls {
     pub allows_invalid: bool,
 }
 
-/// The value of `--etcd-client-certs` or `--zookeeper-client-certs`.
+/// The value of `--etcd-client-certs`, or of the same setting of another API's port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ClientCerts {
     Required,

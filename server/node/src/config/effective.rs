@@ -138,6 +138,8 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "zookeeper-session-timeout-min" => format!("{}ms", zookeeper.session_timeout_ms_min),
         "zookeeper-session-timeout-max" => format!("{}ms", zookeeper.session_timeout_ms_max),
         "zookeeper-container-grace" => format!("{}ms", zookeeper.container_grace_ms),
+        "kafka-advertise" => config.kafka.advertised()?.clone(),
+        "kafka-partitions" => config.kafka.options.partitions.to_string(),
         _ => return None,
     })
 }
@@ -290,6 +292,17 @@ mod tests {
             "zookeeper_read_only",
             "zookeeper_no_ttl_znodes",
             "zookeeper_servers",
+            "kafka_listen",
+            "kafka_advertise",
+            "kafka_tls_cert",
+            "kafka_tls_key",
+            "kafka_tls_ca",
+            "kafka_tls_crl",
+            "kafka_client_certs",
+            "kafka_plaintext",
+            "kafka_no_auto_create",
+            "kafka_retention_age",
+            "kafka_retention_bytes",
         ];
         assert_eq!(unknown, without_default.into());
     }

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use support::address::{is_local, is_wildcard};
+use support::address::is_local;
 use tls::IdentityFiles;
 
 use super::api_tls::{ApiTls, ApiTlsFiles};
-use super::listen::{ListenAddress, has_tls_url, scheme};
+use super::listen::{ListenAddress, has_tls_url, reachable, scheme};
 
 /// The configuration of the port that serves etcd's API.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -55,14 +55,4 @@ pub(super) fn default_urls(addresses: &[ListenAddress<'_>], advertise: &str) -> 
         }
     }
     urls
-}
-
-/// Replaces a wildcard host in `listen` with the host of `advertise`.
-fn reachable(listen: &str, advertise: &str) -> String {
-    match (listen.rsplit_once(':'), advertise.rsplit_once(':')) {
-        (Some((_, port)), Some((host, _))) if is_wildcard(listen) => {
-            format!("{host}:{port}")
-        }
-        _ => listen.to_owned(),
-    }
 }

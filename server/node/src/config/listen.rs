@@ -5,7 +5,7 @@
 
 use support::address::{Endpoint, is_local, is_wildcard, parse_endpoint};
 
-use super::NodeConfig;
+use super::{ApiTls, NodeConfig};
 
 /// One of the ports of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,6 +22,8 @@ pub enum PortKind {
     Etcd,
     /// ZooKeeper's client protocol.
     ZooKeeper,
+    /// Kafka's client protocol.
+    Kafka,
 }
 
 /// One address of a port.
@@ -35,13 +37,14 @@ pub struct ListenAddress<'a> {
 
 impl PortKind {
     /// All ports, in the order in which a node binds them.
-    pub const ALL: [PortKind; 6] = [
+    pub const ALL: [PortKind; 7] = [
         PortKind::Client,
         PortKind::Peer,
         PortKind::Admin,
         PortKind::Metrics,
         PortKind::Etcd,
         PortKind::ZooKeeper,
+        PortKind::Kafka,
     ];
 
     /// The flag that sets the port's addresses.
@@ -53,6 +56,7 @@ impl PortKind {
             PortKind::Metrics => "--metrics-listen",
             PortKind::Etcd => "--etcd-listen",
             PortKind::ZooKeeper => "--zookeeper-listen",
+            PortKind::Kafka => "--kafka-listen",
         }
     }
 
@@ -65,6 +69,7 @@ impl PortKind {
             PortKind::Metrics => "metrics",
             PortKind::Etcd => "etcd",
             PortKind::ZooKeeper => "zookeeper",
+            PortKind::Kafka => "kafka",
         }
     }
 }
@@ -84,6 +89,7 @@ impl NodeConfig {
                 let port = &self.zookeeper;
                 (port.listen.as_ref(), port.tls.is_some() && !port.plaintext)
             }
+            PortKind::Kafka => (self.kafka.listen.as_ref(), self.kafka.tls.is_some()),
         };
         let items = list.into_iter().flat_map(|list| list.split(',')).map(split_scheme);
         items
@@ -97,6 +103,15 @@ impl NodeConfig {
             self.addresses(kind).into_iter().map(move |it| (kind.flag(), it.address))
         };
         PortKind::ALL.into_iter().flat_map(of_port).collect()
+    }
+
+    /// The ports of other systems' APIs, each with its TLS configuration.
+    pub(crate) fn api_tls(&self) -> [(PortKind, Option<&ApiTls>); 3] {
+        [
+            (PortKind::Etcd, self.etcd.tls.as_ref()),
+            (PortKind::ZooKeeper, self.zookeeper.tls.as_ref()),
+            (PortKind::Kafka, self.kafka.tls.as_ref()),
+        ]
     }
 
     /// The address at which peers reach this node.
@@ -124,6 +139,16 @@ pub(super) fn parse_list(text: &str) -> Result<String, String> {
         }
     };
     Ok(text.split(',').map(item).collect::<Result<Vec<_>, _>>()?.join(","))
+}
+
+/// Replaces a wildcard host in `listen` with the host of `advertise`.
+pub(super) fn reachable(listen: &str, advertise: &str) -> String {
+    match (listen.rsplit_once(':'), advertise.rsplit_once(':')) {
+        (Some((_, port)), Some((host, _))) if is_wildcard(listen) => {
+            format!("{host}:{port}")
+        }
+        _ => listen.to_owned(),
+    }
 }
 
 /// Whether a stored list has a URL whose scheme means TLS.

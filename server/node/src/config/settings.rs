@@ -13,7 +13,8 @@ use support::address::{is_local, is_name, wildcard_of};
 use super::api_tls::ApiTlsFiles;
 use super::etcd::{EtcdConfig, default_urls};
 use super::jwt::JwtConfig;
-use super::listen::PortKind;
+use super::kafka::{BATCH_BYTES_MAX, KafkaConfig};
+use super::listen::{PortKind, reachable};
 use super::memory::{MemorySettings, connections_max, history_limits_for, log_cache_bytes};
 use super::tls_files::TlsFiles;
 use super::zookeeper::ZooKeeperConfig;
@@ -23,6 +24,7 @@ use crate::system_memory::SystemMemory;
 mod etcd;
 mod general;
 mod jwt;
+mod kafka;
 mod members;
 mod values;
 mod zookeeper;
@@ -126,6 +128,7 @@ pub(super) struct Draft {
     tls: TlsFiles,
     etcd_tls: ApiTlsFiles,
     zookeeper_tls: ApiTlsFiles,
+    kafka_tls: ApiTlsFiles,
 }
 
 impl Default for Draft {
@@ -154,6 +157,7 @@ impl Default for Draft {
             jwt: JwtConfig::default(),
             etcd: EtcdConfig::default(),
             zookeeper: ZooKeeperConfig::default(),
+            kafka: KafkaConfig::default(),
             io: IoBackend::Auto,
             value_bytes_max: 1 << 20,
             checkpoint_interval_bytes: 256 << 20,
@@ -195,6 +199,7 @@ impl Default for Draft {
             tls: TlsFiles::default(),
             etcd_tls: ApiTlsFiles::default(),
             zookeeper_tls: ApiTlsFiles::default(),
+            kafka_tls: ApiTlsFiles::default(),
         }
     }
 }
@@ -229,24 +234,9 @@ impl Draft {
         }
         config.advertise =
             advertise.unwrap_or_else(|| config.main_address(PortKind::Client).to_owned());
-        let native_tls = config.tls.as_ref().map(|tls| (&tls.identity, &tls.ca));
-        let has_crl = [&self.etcd_tls, &self.zookeeper_tls].map(|files| files.crl.is_some());
-        config.etcd.finish(ApiTlsFiles { allows_invalid, ..self.etcd_tls }, native_tls, conflicts);
-        config.zookeeper.finish(
-            ApiTlsFiles { allows_invalid, ..self.zookeeper_tls },
-            native_tls,
-            conflicts,
-        );
-        conflicts.extend(ApiTlsFiles::crl_conflict("etcd", has_crl[0], config.etcd.tls.as_ref()));
-        conflicts.extend(ApiTlsFiles::crl_conflict(
-            "zookeeper",
-            has_crl[1],
-            config.zookeeper.tls.as_ref(),
-        ));
-        if config.etcd.options.advertise.is_empty() {
-            let urls = default_urls(&config.addresses(PortKind::Etcd), &config.advertise);
-            config.etcd.options.advertise = urls;
-        }
+        let files = [self.etcd_tls, self.zookeeper_tls, self.kafka_tls];
+        let files = files.map(|files| ApiTlsFiles { allows_invalid, ..files });
+        resolve_api_ports(&mut config, files, conflicts);
         let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
         // Space is freed one log file at a time, so the default interval covers at least one.
         config.checkpoint_interval_bytes =
@@ -303,6 +293,32 @@ impl Draft {
     }
 }
 
+/// Resolves the TLS settings and the advertised addresses of the etcd, ZooKeeper and Kafka ports.
+/// `files` is in that order.
+fn resolve_api_ports(
+    config: &mut NodeConfig,
+    files: [ApiTlsFiles; 3],
+    conflicts: &mut Vec<String>,
+) {
+    let native_tls = config.tls.as_ref().map(|tls| (&tls.identity, &tls.ca));
+    let has_crl = files.each_ref().map(|files| files.crl.is_some());
+    let [etcd, zookeeper, kafka] = files;
+    config.etcd.finish(etcd, native_tls, conflicts);
+    config.zookeeper.finish(zookeeper, native_tls, conflicts);
+    config.kafka.finish(kafka, native_tls, conflicts);
+    for ((kind, tls), has_crl) in config.api_tls().into_iter().zip(has_crl) {
+        conflicts.extend(ApiTlsFiles::crl_conflict(kind.name(), has_crl, tls));
+    }
+    if config.etcd.options.advertise.is_empty() {
+        let urls = default_urls(&config.addresses(PortKind::Etcd), &config.advertise);
+        config.etcd.options.advertise = urls;
+    }
+    if config.kafka.options.advertise.is_empty() {
+        let address = reachable(config.main_address(PortKind::Kafka), &config.advertise);
+        config.kafka.options.advertise = address;
+    }
+}
+
 /// Completes the `limits` of `--history` with the defaults of the other limits.
 fn default_history_limits(config: &NodeConfig, limits: HistoryLimits) -> HistoryLimits {
     let default = history_limits_for(config.memory.limit_bytes, config.etcd.listen.is_some());
@@ -324,15 +340,16 @@ fn default_history_limits(config: &NodeConfig, limits: HistoryLimits) -> History
 }
 
 /// Returns the default size limit for values. The limit admits every request that the etcd port and
-/// the ZooKeeper port accept, as far as the log file size allows.
+/// the ZooKeeper port accept, and Kafka's largest default batch, as far as the log file size allows.
 fn default_value_bytes_max(config: &NodeConfig) -> usize {
     let etcd = config.etcd.listen.as_ref().map(|_| config.etcd.options.request_bytes_max);
     // A ZooKeeper request grows in the log, by the client's identities and the expanded ACLs.
     let zookeeper = &config.zookeeper;
     let zookeeper = zookeeper.listen.as_ref().map(|_| 2 * zookeeper.options.packet_bytes_max);
+    let kafka = config.kafka.listen.as_ref().map(|_| BATCH_BYTES_MAX);
     let fitting = (config.slot_bytes / 4).saturating_sub(FRAME_SLACK_BYTES);
     let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
-    etcd.max(zookeeper).unwrap_or(0).min(fitting).max(config.value_bytes_max)
+    etcd.max(zookeeper).max(kafka).unwrap_or(0).min(fitting).max(config.value_bytes_max)
 }
 
 /// The size of the file system that holds the log files in `data`, or will hold them. `None` if it
@@ -380,7 +397,8 @@ fn scheme_conflict(schemes: &[bool], config: &NodeConfig) -> Option<String> {
 /// All settings of a node, in the order in which the help lists them.
 pub const SETTINGS: &[Setting] = &{
     const GENERAL: &[Setting] = general::SETTINGS;
-    const OF_PORTS: usize = etcd::SETTINGS.len() + zookeeper::SETTINGS.len();
+    const OF_PORTS: usize =
+        etcd::SETTINGS.len() + zookeeper::SETTINGS.len() + kafka::SETTINGS.len();
     const OF_CLUSTER: usize = members::SETTINGS.len() + jwt::SETTINGS.len();
     let mut all = [GENERAL[0]; GENERAL.len() + OF_CLUSTER + OF_PORTS];
     let (general, rest) = all.split_at_mut(GENERAL.len());
@@ -389,9 +407,11 @@ pub const SETTINGS: &[Setting] = &{
     of_members.copy_from_slice(members::SETTINGS);
     let (of_jwt, rest) = rest.split_at_mut(jwt::SETTINGS.len());
     of_jwt.copy_from_slice(jwt::SETTINGS);
-    let (of_etcd, of_zookeeper) = rest.split_at_mut(etcd::SETTINGS.len());
+    let (of_etcd, rest) = rest.split_at_mut(etcd::SETTINGS.len());
     of_etcd.copy_from_slice(etcd::SETTINGS);
+    let (of_zookeeper, of_kafka) = rest.split_at_mut(zookeeper::SETTINGS.len());
     of_zookeeper.copy_from_slice(zookeeper::SETTINGS);
+    of_kafka.copy_from_slice(kafka::SETTINGS);
     all
 };
 

@@ -418,6 +418,33 @@ fn conflicting_zookeeper_settings_are_rejected() {
 }
 
 #[test]
+fn kafka_port_never_advertises_a_wildcard() {
+    let advertised = |list, more: &[_]| {
+        let config = flags(&[&[("kafka-listen", list)], more].concat());
+        config.map(|it| it.kafka.options.advertise)
+    };
+    assert_eq!(advertised("127.0.0.1:1,10.0.0.1:2", &[]).unwrap(), "10.0.0.1:2");
+    assert_eq!(advertised("[::]:1", &[("advertise", "db-1:7400")]).unwrap(), "db-1:1");
+    assert_eq!(advertised("[::]:1", &[("kafka-advertise", "[::1]:2")]).unwrap(), "[::1]:2");
+    for wildcard in [("listen", "0.0.0.0:7400"), ("kafka-advertise", "[::]:9092")] {
+        let config = flags(&[("kafka-listen", "[::]:9092"), wildcard]);
+        assert_rejected(config, &["wildcard", "set --kafka-advertise"]);
+    }
+}
+
+#[test]
+fn invalid_kafka_settings_are_rejected() {
+    let with = |flag| flags(&[("kafka-listen", "127.0.0.1:9092"), flag]);
+    assert_rejected(with(("kafka-advertise", "PLAINTEXT://a:1")), &["without a scheme"]);
+    assert_rejected(with(("kafka-partitions", "0")), &["from 1 to 1024"]);
+    assert_rejected(with(("kafka-retention-age", "0s")), &["at least 1ms"]);
+    assert_rejected(with(("kafka-tls-crl", "a")), &["--kafka-tls-crl has no effect"]);
+    let mixed =
+        [("kafka-listen", "http://a:1,a:2"), ("kafka-tls-cert", "a"), ("kafka-tls-key", "b")];
+    assert_rejected(flags(&mixed), &["a:1 asks for plaintext"]);
+}
+
+#[test]
 fn history_has_an_automatic_age_limit_unless_a_time_is_set() {
     let is_automatic = |set: &[_]| flags(set).unwrap().history.unwrap().is_age_automatic;
     assert!(is_automatic(&[]) && is_automatic(&[("history", "auto")]));

@@ -97,10 +97,19 @@ impl NodeConfig {
                 self.advertise
             )
         });
+        if let Some(address) = self.kafka.advertised() {
+            violations.require(!is_wildcard(address), || {
+                format!(
+                    "Kafka clients cannot connect to the wildcard address {address}; set \
+                     --kafka-advertise to an address that they can reach"
+                )
+            });
+        }
     }
 
     /// Checks that each port can serve what the schemes of its URLs state. Only the etcd and
-    /// ZooKeeper ports can mix addresses with and without TLS.
+    /// ZooKeeper ports can mix addresses with and without TLS. The Kafka port cannot, because it
+    /// directs all clients to one address.
     fn check_schemes(&self, violations: &mut Violations) {
         for kind in PortKind::ALL {
             let native = (self.tls.is_some(), "set --tls-cert, --tls-key and --tls-ca");
@@ -111,6 +120,10 @@ impl NodeConfig {
                 PortKind::ZooKeeper => {
                     (self.zookeeper.tls.is_some(), "set --zookeeper-tls-cert and its key")
                 }
+                PortKind::Kafka => (
+                    self.kafka.tls.is_some(),
+                    "set --kafka-tls-cert and its key, without --kafka-plaintext",
+                ),
             };
             let (flag, may_mix) =
                 (kind.flag(), matches!(kind, PortKind::Etcd | PortKind::ZooKeeper));
@@ -121,7 +134,7 @@ impl NodeConfig {
                 });
                 violations.require(listed.has_tls || !is_configured || may_mix, || {
                     format!(
-                        "{flag}: the URL of {address} asks for plaintext, but --tls-cert enables TLS \
+                        "{flag}: the URL of {address} asks for plaintext, but a certificate enables TLS \
                          on all addresses of the port; remove the scheme"
                     )
                 });

@@ -117,8 +117,11 @@ pub fn check(config: &NodeConfig) -> Report {
             add("exposure", Severity::Fatal, why, &format!("{make}; --insecure runs without TLS"));
         }
     }
-    let etcd = ("etcd", insecure_check::check_etcd(config));
-    for (api, verdict) in [etcd, ("zookeeper", insecure_check::check_zookeeper(config))] {
+    for (api, verdict) in [
+        ("etcd", insecure_check::check_etcd(config)),
+        ("zookeeper", insecure_check::check_zookeeper(config)),
+        ("kafka", insecure_check::check_kafka(config)),
+    ] {
         let secure = format!(
             "set --{api}-tls-cert, --{api}-tls-key and --{api}-tls-ca to require certificates"
         );

@@ -221,7 +221,8 @@ impl Startup {
             service.accept_jwts(keys.verifier);
         }
         runtime.spawn(Arc::clone(&service).run_watch_hub(self.clock));
-        runtime.spawn(Upkeep::new(Arc::clone(&service), attributes(&self.config)).run());
+        let upkeep = Upkeep::new(Arc::clone(&service), attributes(&self.config));
+        runtime.spawn(upkeep.with_kafka_address(self.config.kafka.advertised().cloned()).run());
         *self.phase.write() = Phase::Serving(service);
         notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
         // Run the event loop as a spawned task. The runtime then schedules the loop after the peer

@@ -3,13 +3,14 @@
 use node::config::{SETTINGS, Setting};
 
 /// The headings, each with the beginnings of its flags. The first match applies.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Node", &["id", "data", "ignore-foreign-data", "log-format", "slow-request"]),
     ("Addresses", &["listen", "advertise", "peer-listen", "admin-listen", "metrics-listen"]),
     ("Cluster", &["peers", "join", "cluster-id", "replace-wiped-after", "auto-add-address"]),
     ("Security", &["tls-", "insecure", "initial-admin", "certificate-", "jwt-"]),
     ("etcd API", &["etcd-"]),
     ("ZooKeeper API", &["zookeeper-"]),
+    ("Kafka API", &["kafka-"]),
     ("Limits", &["memory-", "space-", "history", "value-", "connections-", "client-bytes-"]),
     ("Tuning", &[""]),
 ];
@@ -31,6 +32,8 @@ const SUMMARIES: &[(&str, &str)] = &[
     ("etcd-listen", "Addresses or URLs for etcd clients"),
     ("etcd-advertise", "URLs that etcd clients use to reach this node"),
     ("zookeeper-listen", "Addresses for ZooKeeper clients"),
+    ("kafka-listen", "Addresses for Kafka clients"),
+    ("kafka-advertise", "Address that Kafka clients use to reach this node"),
     ("space-max", "Storage quota for the data directory"),
     ("memory-max", "Memory limit"),
 ];

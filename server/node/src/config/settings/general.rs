@@ -213,8 +213,9 @@ pub(super) const SETTINGS: &[Setting] = &[
         flag: "value-bytes-max",
         value_name: "BYTES",
         help: "Maximum size of a value, up to 8MiB. Use the same limit on every node [default: \
-               1MiB; with --etcd-listen, --etcd-request-bytes-max if that is larger; with \
-               --zookeeper-listen, twice --zookeeper-packet-bytes-max if that is larger]",
+               1MiB; with --kafka-listen, 28 bytes more; with --etcd-listen, \
+               --etcd-request-bytes-max if that is larger; with --zookeeper-listen, twice \
+               --zookeeper-packet-bytes-max if that is larger]",
         set: |draft, text| {
             size(text, 1..=8 << 20).map(|bytes| {
                 draft.value_bytes_max = Some(usize::try_from(bytes).expect("at most 8 MiB"));
