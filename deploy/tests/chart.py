@@ -55,6 +55,7 @@ EVERYTHING: Object = {
     "auth": {"enabled": True, "rootPasswordSecret": "password", "jwt": {"keysConfigMap": "jwks", "issuer": "https://issuer.example.org"}},
     "etcd": {"enabled": True, "clientCerts": "off"},
     "zookeeper": {"enabled": True, "anonymous": True, "saslUsersSecret": "sasl"},
+    "kafka": {"enabled": True, "clientCerts": "optional"},
     "service": {"type": "LoadBalancer", "labels": LABELS, "annotations": LABELS, "loadBalancerSourceRanges": ["192.0.2.0/24"]},
     "networkPolicy": {name: [{"podSelector": {"matchLabels": LABELS}}] for name in ("clientsFrom", "metricsFrom")},
     "metrics": {name: {"enabled": True} for name in ("serviceMonitor", "prometheusRule", "dashboard")},
@@ -136,6 +137,8 @@ REJECTED: list[tuple[Object, str]] = [
     ({"tls": {"mode": "disabled", "crlSecret": "revoked"}}, "tls.crlSecret needs TLS"),
     ({"tls": {"mode": "disabled"}, "etcd": {"enabled": True}}, "etcd.plaintext=true"),
     ({"tls": {"mode": "disabled"}, "zookeeper": {"enabled": True}}, "zookeeper.plaintext=true"),
+    ({"tls": {"mode": "disabled"}, "kafka": {"enabled": True}}, "kafka.plaintext=true"),
+    ({"kafka": {"enabled": True, "advertise": "kafka.example.org:9092"}}, "must reach each pod"),
     ({"tls": {"mode": "disabled"}, "auth": {"enabled": True}}, "auth.enabled needs TLS"),
     ({"backup": {"enabled": True}}, "need backup.url"),
     ({"backup": {"enabled": True, "url": "file:///backups"}}, "needs backup.existingClaim"),
@@ -232,12 +235,26 @@ def memory_limit() -> None:
 def listeners(objects: dict[str, Object]) -> None:
     """Regression: on an IPv6-only cluster, no probe reached a pod."""
     variables = node_variables(objects)
-    addresses = [variables.get(f"HOLDFAST_{port}LISTEN", "") for port in ("", "METRICS_", "ETCD_", "ZOOKEEPER_")]
+    addresses = [variables.get(f"HOLDFAST_{port}LISTEN", "") for port in ("", "METRICS_", "ETCD_", "ZOOKEEPER_", "KAFKA_")]
     [agent] = objects["Deployment/holdfast-backup"]["spec"]["template"]["spec"]["containers"]
     addresses += [flag.removeprefix("--http=") for flag in agent["args"] if flag.startswith("--http=")]
     addresses += re.findall(r"_LISTEN=(\S+)", (ROOT / "deploy/docker/Dockerfile").read_text())
     require(all(address.startswith("[::]:") for address in addresses), f"not all of {addresses} have both address families")
     passed("the chart and the image listen on IPv4 and IPv6")
+
+
+def kafka(objects: dict[str, Object]) -> None:
+    found = node_variables(objects)["HOLDFAST_KAFKA_ADVERTISE"]
+    require(found == "$(POD_NAME).holdfast-nodes.$(POD_NAMESPACE).svc:9092", f"the pods advertise {found} to Kafka clients")
+    given = "$(POD_NAME).example.org:443"
+    found = node_variables(render({"kafka": {"enabled": True, "advertise": given}}))["HOLDFAST_KAFKA_ADVERTISE"]
+    require(found == given, f"with kafka.advertise={given}, the pods advertise {found}")
+    for name in ("Service/holdfast", "Service/holdfast-nodes"):
+        require(any(port["port"] == 9092 for port in objects[name]["spec"]["ports"]), f"{name} lacks the Kafka port")
+    require({"port": "kafka"} in objects["NetworkPolicy/holdfast"]["spec"]["ingress"][0]["ports"], "the policy blocks Kafka clients")
+    # An upgrade with --reuse-values lacks the values that the previous chart did not have.
+    require("HOLDFAST_KAFKA_LISTEN" not in node_variables(render({"kafka": None})), "the Kafka port is on without its values")
+    passed("Kafka clients reach each pod at its own address")
 
 
 def authentication(objects: dict[str, Object]) -> None:
@@ -411,6 +428,7 @@ def check() -> None:
     everything = render(EVERYTHING)
     settings(everything)
     listeners(everything)
+    kafka(everything)
     authentication(everything)
     encryption(everything)
     revocation(everything)

@@ -116,6 +116,15 @@ zookeeper:
   # A secret whose key `users` has one NAME:PASSWORD per line, for SASL.
   saslUsersSecret: ""
 
+kafka:
+  enabled: false
+  # required, optional or "off". Clients that only log in with SASL need one of the last two.
+  clientCerts: required
+  plaintext: false
+  # The address at which clients reach each pod, such as "$(POD_NAME).kafka.example.org:9092".
+  # By default, it is the pod's DNS name within the Kubernetes cluster.
+  advertise: ""
+
 service:
   type: ClusterIP
   labels: {}

@@ -97,6 +97,9 @@ etcd: 2379
 {{- if .Values.zookeeper.enabled }}
 zookeeper: 2181
 {{- end }}
+{{- if (.Values.kafka).enabled }}
+kafka: 9092
+{{- end }}
 {{- end -}}
 
 {{/* Fails if the memory settings conflict, or leave a node too little. */}}
@@ -164,8 +167,8 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- if .Values.tls.crlSecret -}}
 {{- fail "tls.crlSecret needs TLS, but tls.mode is disabled" -}}
 {{- end -}}
-{{- range $api := list "etcd" "zookeeper" -}}
-{{- $port := get $.Values $api -}}
+{{- range $api := list "etcd" "zookeeper" "kafka" -}}
+{{- $port := get $.Values $api | default dict -}}
 {{- if and $port.enabled (not $port.plaintext) -}}
 {{- fail (printf "%s.enabled needs TLS, but tls.mode is disabled; set %s.plaintext=true to serve this port without TLS" $api $api) -}}
 {{- end -}}
@@ -186,11 +189,15 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- fail "the label app.kubernetes.io/name selects the pods, and cannot be set; use fullnameOverride" -}}
 {{- end -}}
 {{- end -}}
+{{- if and (.Values.kafka).advertise (gt (int .Values.replicas) 1) (not (contains "$(" .Values.kafka.advertise)) -}}
+{{- fail "kafka.advertise is the same for all pods, but Kafka clients must reach each pod; put $(POD_NAME) into it" -}}
+{{- end -}}
 {{- include "holdfast.checkMemory" . -}}
 {{- $managed := list
   "id" "peers" "join" "data" "listen" "peer_listen" "advertise" "metrics_listen" "cluster_id" "replace_wiped_after" "auto_add_address"
   "insecure" "initial_admin" "tls_cert" "tls_key" "tls_ca" "tls_crl" "etcd_listen" "etcd_name" "etcd_plaintext" "etcd_client_certs"
-  "zookeeper_listen" "zookeeper_plaintext" "zookeeper_client_certs" "zookeeper_anonymous" "zookeeper_sasl_users" -}}
+  "zookeeper_listen" "zookeeper_plaintext" "zookeeper_client_certs" "zookeeper_anonymous" "zookeeper_sasl_users"
+  "kafka_listen" "kafka_advertise" "kafka_plaintext" "kafka_client_certs" -}}
 {{- range $key, $_ := .Values.config -}}
 {{- if has $key $managed -}}
 {{- fail (printf "config.%s is a setting that the chart derives from its own values; see the chart's README" $key) -}}

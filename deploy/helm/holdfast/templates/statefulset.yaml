@@ -3,7 +3,7 @@
 {{- $selector := include "holdfast.selector" (list . "") -}}
 {{- $hasTls := ne .Values.tls.mode "disabled" -}}
 {{- $saslUsers := and .Values.zookeeper.enabled .Values.zookeeper.saslUsersSecret -}}
-{{- /* An upgrade with --reuse-values may lack auth.jwt. */ -}}
+{{- /* An upgrade with --reuse-values may lack auth.jwt and kafka. */ -}}
 {{- $jwt := .Values.auth.jwt | default dict -}}
 {{- $fetchesKeys := ($jwt.kubernetesKeys | default dict).enabled -}}
 {{- $hasJwt := or $jwt.keysConfigMap $fetchesKeys -}}
@@ -140,6 +140,16 @@ spec:
             {{- end }}
             {{- if $saslUsers }}
             - {name: HOLDFAST_ZOOKEEPER_SASL_USERS, value: /etc/holdfast/sasl/users}
+            {{- end }}
+            {{- end }}
+            {{- if (.Values.kafka).enabled }}
+            - {name: HOLDFAST_KAFKA_LISTEN, value: "[::]:9092"}
+            - name: HOLDFAST_KAFKA_ADVERTISE
+              value: {{ .Values.kafka.advertise | default (printf "$(POD_NAME).%s-nodes.$(POD_NAMESPACE).svc:9092" $name) | quote }}
+            {{- if .Values.kafka.plaintext }}
+            - {name: HOLDFAST_KAFKA_PLAINTEXT, value: "true"}
+            {{- else }}
+            - {name: HOLDFAST_KAFKA_CLIENT_CERTS, value: {{ .Values.kafka.clientCerts | default "required" | quote }}}
             {{- end }}
             {{- end }}
             {{- if $hasTls }}
