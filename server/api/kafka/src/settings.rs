@@ -1,9 +1,27 @@
 //! The settings of a topic.
+//!
+//! Only [`Settings::set`] takes a client's value. It stores a canonical form, so no name or value
+//! has a newline, and a topic's record stays small.
+
+mod kind;
+mod table;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use kafka_protocol::ResponseError;
 use protocol::LogRetention;
+
+pub(crate) use self::kind::{Kind, items};
+pub(crate) use self::table::{Definition, Environment};
+use crate::failure::Failure;
+
+pub(crate) const RETENTION_MS: &str = "retention.ms";
+pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
+const BATCH_BYTES: &str = "max.message.bytes";
+
+/// The default of `message.timestamp.after.max.ms`.
+const AHEAD_MS_MAX: i64 = 3_600_000;
 
 /// The settings that were given to a topic. All others have their defaults.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -14,19 +32,54 @@ impl Settings {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
+    /// Returns the value that applies, if the topic has its own.
+    pub(crate) fn get(&self, setting: &Definition, environment: &Environment) -> Option<String> {
+        self.0.get(setting.name).map(|stored| setting.effective(stored, environment))
+    }
+
+    /// Fails with `INVALID_CONFIG` if the value is invalid or not supported.
+    pub(crate) fn set(
+        &mut self,
+        setting: &Definition,
+        value: &str,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        self.0.insert(setting.name.to_owned(), setting.check(value, environment)?);
+        Ok(())
+    }
+
+    /// Returns a setting to its default.
+    pub(crate) fn reset(&mut self, setting: &Definition) {
+        self.0.remove(setting.name);
+    }
+
+    /// Replaces each retention limit that differs from `actual`, which a log has. A native call can
+    /// change that, and so can a new default of the port.
+    pub(crate) fn adopt_retention(&mut self, actual: LogRetention, default: LogRetention) {
+        let expected = self.retention(default);
+        for (name, actual, expected) in [
+            (RETENTION_MS, actual.age_ms, expected.age_ms),
+            (RETENTION_BYTES, actual.bytes, expected.bytes),
+        ] {
+            if actual != expected {
+                self.0.insert(name.to_owned(), table::limit_text(actual));
+            }
+        }
+    }
+
     /// Returns the retention of each partition, given the port's default.
     pub(crate) fn retention(&self, default: LogRetention) -> LogRetention {
         // Kafka's -1 means no limit, which is 0 for a log.
         let limit = |name| self.number(name).map(|it| u64::try_from(it).map_or(0, |it| it.max(1)));
         LogRetention {
-            age_ms: limit("retention.ms").unwrap_or(default.age_ms),
-            bytes: limit("retention.bytes").unwrap_or(default.bytes),
+            age_ms: limit(RETENTION_MS).unwrap_or(default.age_ms),
+            bytes: limit(RETENTION_BYTES).unwrap_or(default.bytes),
         }
     }
 
     /// Returns the topic's own limit on the size of a batch.
     pub(crate) fn batch_bytes_max(&self) -> Option<usize> {
-        self.number("max.message.bytes").and_then(|bytes| bytes.try_into().ok())
+        self.number(BATCH_BYTES).and_then(|bytes| bytes.try_into().ok())
     }
 
     /// Returns whether the time of the append replaces the producer's timestamps.
@@ -37,7 +90,7 @@ impl Settings {
     /// Returns the timestamps that a producer may set at the time `now_ms`.
     pub(crate) fn timestamps(&self, now_ms: i64) -> RangeInclusive<i64> {
         let before = self.number("message.timestamp.before.max.ms").unwrap_or(i64::MAX);
-        let after = self.number("message.timestamp.after.max.ms").unwrap_or(3_600_000);
+        let after = self.number("message.timestamp.after.max.ms").unwrap_or(AHEAD_MS_MAX);
         now_ms.saturating_sub(before)..=now_ms.saturating_add(after)
     }
 
@@ -51,4 +104,9 @@ impl<'a> FromIterator<(&'a str, &'a str)> for Settings {
     fn from_iter<I: IntoIterator<Item = (&'a str, &'a str)>>(lines: I) -> Settings {
         Settings(lines.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
     }
+}
+
+/// Returns the error for a setting that is unknown, invalid or not supported.
+pub(crate) fn invalid(message: String) -> Failure {
+    Failure::new(ResponseError::InvalidConfig, message)
 }

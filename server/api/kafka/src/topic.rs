@@ -1,26 +1,28 @@
 //! A topic, its name, and the record that describes it.
 //!
-//! The record is text with one `name=value` per line: `version` (1), `id`, `partitions`, and then the
-//! topic's settings.
+//! The record is text with one `name=value` per line: `version` (1), `id`, `partitions`, and then
+//! the topic's settings.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use service::topics::Refusal;
+use protocol::LOG_NAME_BYTES_MAX;
+use service::topics::{Refusal, TOPIC_RECORDS};
 
 use crate::failure::Failure;
 use crate::options::PARTITIONS_MAX;
 use crate::settings::Settings;
 
-const NAME_BYTES_MAX: usize = 249;
+/// Kafka allows one more byte, but the log of the topic's record needs a valid name too.
+const NAME_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - TOPIC_RECORDS.len();
 
 /// A topic with a record, or a native log that appears as a topic with one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Topic {
     pub(crate) name: String,
-    /// A random number that distinguishes the topic from earlier ones with its name. A restore keeps
-    /// it. It is 0 for a native log.
+    /// A random number that distinguishes the topic from earlier ones with its name. A restore
+    /// keeps it. It is 0 for a native log.
     pub(crate) id: u64,
     pub(crate) partitions: u32,
     pub(crate) settings: Settings,
@@ -91,8 +93,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "invalid topic name: a name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, `.`, `_` or `-`, \
-         and is neither `.` nor `..`"
+        "invalid topic name: a name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, `.`, `_` or \
+         `-`, and is neither `.` nor `..`"
     );
     Err(Failure::new(ResponseError::InvalidTopicException, message))
 }
