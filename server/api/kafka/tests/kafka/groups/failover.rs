@@ -45,9 +45,14 @@ fn isolated_coordinator_neither_commits_nor_serves_stale_offsets() {
         let [mut a, mut b] = stable_pair(brokers).await;
         a.commit(1).await.unwrap();
         let (mut reader, mut late_reader) = (brokers.client(), brokers.client());
-        // Both requests arrive while the node still considers itself the leader.
+        // Both requests arrive while the node still considers itself the leader. The commit comes
+        // later, so that the read does not merely share its failure.
+        let write = async {
+            wait_ms(10).await;
+            a.commit(2).await
+        };
         let (new, read, written) =
-            tokio::join!(biased; depose(brokers), committed(&mut reader), a.commit(2));
+            tokio::join!(biased; depose(brokers), committed(&mut reader), write);
         assert_retriable(&read);
         assert_retriable(&written);
         b.client = brokers.connect(new);
