@@ -1,0 +1,170 @@
+"""The differences from Kafka that are not faults. The manual lists each."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+from kafka_differential.answers import ABSENT, Difference
+from kafka_differential.wire import Error, Message
+
+# Defects that Kafka tolerates, although some consumers cannot decode the batch or find its offsets.
+TOLERATED_BY_KAFKA = {
+    "bytes after the batch",
+    "bytes after the compression",
+    "gaps between offsets",
+    "header name is not UTF-8",
+    "key length below -1",
+    "negative epoch",
+    "skippable frame",
+    "two compressed frames",
+}
+# No partition of the test holds this much.
+SMALL_BYTES = 1 << 20
+# Kafka's error and holdfast's, for requests that deserve both.
+MISSING_TOPIC_FIRST = [(Error.INVALID_CONFIG, Error.UNKNOWN_TOPIC_OR_PARTITION), (Error.INVALID_CONFIG, Error.INVALID_TOPIC_EXCEPTION)]
+OTHER_ERROR_FIRST = {
+    "AlterConfigs": MISSING_TOPIC_FIRST,
+    "IncrementalAlterConfigs": MISSING_TOPIC_FIRST,
+    "Produce": [(Error.UNSUPPORTED_COMPRESSION_TYPE, error) for error in (Error.INVALID_REQUIRED_ACKS, Error.MESSAGE_TOO_LARGE)],
+}
+NOT_REPORTED = -(1 << 31)
+
+
+@dataclass(frozen=True)
+class Rule:
+    reason: str
+    # Patterns for `Difference.field`, separated by spaces.
+    fields: str
+    applies: Callable[[Difference], bool]
+
+
+def stops_at_limit(difference: Difference) -> bool:
+    """Whether a fetch with a small limit has other batches than Kafka's, but respects the limits and makes progress."""
+    fields: Message = {"max_bytes": 1 << 31} | difference.request.fields
+    limits = {(it["topic"], read["partition"]): read["partition_max_bytes"] for it in fields["topics"] for read in it["partitions"]}
+    sizes = {
+        (topic["topic"], partition["partition_index"]): [batch["bytes"] for batch in partition["records"].values()]
+        for topic in difference.responses[1]["responses"].values()
+        for partition in topic["partitions"].values()
+    }
+    total = [size for partition in sizes.values() for size in partition]
+    # Only the first batch of a response may exceed a limit.
+    excess = [size for it in sizes if sum(sizes[it]) > limits[it] for size in sizes[it]]
+    fits = len(total) == 1 or (0 < sum(total) <= fields["max_bytes"] and len(excess) <= 1)
+    is_prefix = all(theirs == ours for theirs, ours in zip(*difference.parents, strict=False))
+    return min(fields["max_bytes"], *limits.values()) < SMALL_BYTES and is_prefix and fits
+
+
+def lacks_details(difference: Difference) -> bool:
+    """Kafka returns the highest timestamp of the original batch for a repeated one, even if that is not the time of an append."""
+    if difference.path[-1] == "log_append_time_ms":
+        return bool(difference.holdfast == -1 and difference.kafka != "now")
+    return bool(difference.parents[0]["error_code"]) and difference.holdfast in (-1, [])
+
+
+RULES = [
+    Rule(
+        "Transactions are refused with TRANSACTIONAL_ID_AUTHORIZATION_FAILED.",
+        "InitProducerId.error_code FindCoordinator.error_code",
+        lambda it: it.note == "transaction" and it.values == (Error.NONE, Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+    ),
+    Rule(
+        "Settings for compaction, recompression or unclean elections, and values above the cluster's limits, get INVALID_CONFIG.",
+        "CreateTopics.topics.error_code",
+        lambda it: it.note == "unsupported setting" and it.values == (Error.NONE, Error.INVALID_CONFIG),
+    ),
+    Rule(
+        "By default a topic keeps its messages forever: retention.ms is -1.",
+        "DescribeConfigs.results.configs.value",
+        lambda it: it.keys[1] == "retention.ms" and it.values == ("604800000", "-1"),
+    ),
+    Rule(
+        "The default of min.insync.replicas is the quorum, and not a dynamic setting of the cluster.",
+        "DescribeConfigs.results.configs.config_source DescribeConfigs.results.configs.synonyms",
+        lambda it: it.keys[1] == "min.insync.replicas",
+    ),
+    Rule(
+        "A broker's settings are read-only, and come from the node's options.",
+        "IncrementalAlterConfigs.responses.error_code DescribeConfigs.*.read_only DescribeConfigs.*.config_source",
+        lambda it: it.note == "broker" and (it.path[-1] != "error_code" or it.values == (Error.NONE, Error.INVALID_REQUEST)),
+    ),
+    Rule(
+        "Replicas cannot be assigned, because every node stores every partition.",
+        "Create*.error_code",
+        lambda it: it.note == "placement" and it.holdfast == Error.INVALID_REPLICA_ASSIGNMENT,
+    ),
+    Rule(
+        "A topic has at most 1,024 partitions, and its name at most 248 characters.",
+        "CreateTopics.topics.error_code",
+        lambda it: it.note == "limit" and it.holdfast in (Error.POLICY_VIOLATION, Error.INVALID_TOPIC_EXCEPTION),
+    ),
+    Rule(
+        "The names of two topics may differ only in `.` and `_`.",
+        "CreateTopics.topics.error_code",
+        lambda it: it.note == "similar name" and it.values == (Error.INVALID_TOPIC_EXCEPTION, Error.NONE),
+    ),
+    Rule(
+        "A request with two errors may get the code of the other one.",
+        "*.error_code",
+        lambda it: it.values in OTHER_ERROR_FIRST.get(it.request.api, []),
+    ),
+    Rule(
+        "Kafka's internal topics, such as __consumer_offsets, do not exist.",
+        "Metadata.topics",
+        lambda it: it.keys[0].startswith("__") and it.holdfast == ABSENT,
+    ),
+    Rule(
+        "A topic that is created on first use is ready at once. Kafka first answers UNKNOWN_TOPIC_OR_PARTITION.",
+        "Metadata.topics.error_code",
+        lambda it: it.note == "first use" and it.values == (Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE),
+    ),
+    Rule(
+        "Authorized operations are not reported.",
+        "*authorized_operations",
+        lambda it: it.holdfast == NOT_REPORTED,
+    ),
+    Rule(
+        "Every malformed batch gets INVALID_RECORD. Kafka stores some of them, and answers UNKNOWN_SERVER_ERROR to others.",
+        "Produce.*.error_code",
+        lambda it: (
+            it.holdfast == Error.INVALID_RECORD
+            and (it.kafka == Error.UNKNOWN_SERVER_ERROR or (it.kafka == Error.NONE and it.note in TOLERATED_BY_KAFKA))
+        ),
+    ),
+    Rule(
+        "The limit on the size of a batch also applies to each record after decompression, as max.decompressed.message.bytes says.",
+        "Produce.*.error_code DescribeConfigs.results.configs.value DescribeConfigs.results.configs.synonyms",
+        lambda it: "max.decompressed.message.bytes" in it.keys or (it.note == "large record" and it.holdfast == Error.MESSAGE_TOO_LARGE),
+    ),
+    Rule(
+        "The response to a refused batch names neither its invalid records nor the start offset, and that to a repeated one no timestamp.",
+        "Produce.*.record_errors Produce.*.log_start_offset Produce.*.log_append_time_ms",
+        lacks_details,
+    ),
+    Rule(
+        "If a producer's first batch for a partition fails, a later sequence number on that connection gets OUT_OF_ORDER_SEQUENCE_NUMBER. "
+        "Kafka stores it, and so loses the order.",
+        "Produce.*.error_code",
+        lambda it: it.note == "first batch was refused" and it.values == (Error.NONE, Error.OUT_OF_ORDER_SEQUENCE_NUMBER),
+    ),
+    Rule(
+        "DescribeConfigs answers a repeated resource once, which bounds the response.",
+        "DescribeConfigs.results",
+        lambda it: it.keys[0].endswith("#2") and it.holdfast == ABSENT,
+    ),
+    Rule(
+        "Fetch sessions are declined, so every fetch lists all its partitions.",
+        "Fetch.session_id",
+        lambda it: it.holdfast == 0,
+    ),
+    Rule(
+        "A fetch never ends with part of a batch, and may stop at another batch than Kafka within the client's limits.",
+        "Fetch.responses.partitions.records",
+        stops_at_limit,
+    ),
+]
+
+
+def find_rule(difference: Difference) -> Rule | None:
+    matching = (rule for rule in RULES if any(fnmatchcase(difference.field, pattern) for pattern in rule.fields.split()))
+    return next((rule for rule in matching if rule.applies(difference)), None)
