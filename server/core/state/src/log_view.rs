@@ -320,6 +320,11 @@ impl<'a> LogView<'a> {
         self.stored?.producer(epoch)
     }
 
+    /// Returns the producers in the table of logs whose epochs are at least `epoch`.
+    pub(crate) fn producers_from(&self, epoch: u64) -> &'a [Producer] {
+        self.stored.map_or(&[], |log| log.producers_from(epoch))
+    }
+
     pub(crate) fn has_expired_producer(&self, now_ms: u64) -> bool {
         self.stored.is_some_and(|log| log.has_expired_producer(now_ms))
     }

@@ -11,9 +11,12 @@ pub fn topic_record_name(topic: &[u8]) -> Vec<u8> {
     [TOPIC_RECORDS.as_bytes(), topic].concat()
 }
 
-/// Returns the topic to which a log with this name belongs, if that topic exists.
-pub(crate) fn topic_of_partition(log: &[u8]) -> Option<&[u8]> {
-    let (topic, partition) = str::from_utf8(log).ok()?.split_once('/')?;
-    let is_number = partition.parse().is_ok_and(|number: u32| number.to_string() == partition);
-    is_number.then_some(topic.as_bytes())
+/// Returns the logs that exist if `log` is a partition: its topic's record, and the previous partition
+/// or, for the first one, itself. The number of partitions is in a message, which the state machine
+/// cannot read.
+pub(crate) fn partition_companions(log: &[u8]) -> Option<[Vec<u8>; 2]> {
+    let (topic, digits) = str::from_utf8(log).ok()?.split_once('/')?;
+    let partition = digits.parse().ok().filter(|number: &u32| number.to_string() == digits)?;
+    let previous = format!("{topic}/{}", partition.saturating_sub(1));
+    Some([topic_record_name(topic.as_bytes()), previous.into()])
 }

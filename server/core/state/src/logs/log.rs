@@ -105,6 +105,10 @@ impl Log {
         self.producer_index(epoch).ok().map(|index| &self.producers[index])
     }
 
+    pub(crate) fn producers_from(&self, epoch: u64) -> &[Producer] {
+        &self.producers[self.producers.partition_point(|it| it.cursor.epoch < epoch)..]
+    }
+
     pub(super) fn producer_index(&self, epoch: u64) -> Result<usize, usize> {
         self.producers.binary_search_by_key(&epoch, |producer| producer.cursor.epoch)
     }

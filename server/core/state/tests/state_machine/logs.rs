@@ -17,6 +17,7 @@ use crate::shorthands::{abort_reason, execute, node_at, transact};
 mod extents;
 mod level_13;
 mod model;
+mod records;
 
 const START_MS: u64 = 1_700_000_000_000;
 

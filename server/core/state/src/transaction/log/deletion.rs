@@ -19,7 +19,7 @@ use crate::log_view::{LogView, log_horizon};
 use crate::operation::{LocatedOperation, LogOpcode};
 use crate::outcome::AbortReason;
 use crate::rbac::RESERVED_KEYS;
-use crate::topic_names::{topic_of_partition, topic_record_name};
+use crate::topic_names::partition_companions;
 
 /// The limit of each queue of deleted logs.
 const DELETED_MARKERS_MAX: u64 = 1_000;
@@ -40,7 +40,7 @@ impl Execution<'_, '_> {
             if keeps_available && !view.is_restoring() {
                 return Err(AbortReason::LogExists);
             }
-            if self.is_protected_partition(log) {
+            if !view.is_restoring() && self.is_protected_partition(log) {
                 return Err(AbortReason::LogIsPartition);
             }
             let (due_ms, head) = (view.timer_ms(), view.head_from(u64::MAX));
@@ -71,10 +71,10 @@ impl Execution<'_, '_> {
 
     /// Returns whether the log is a partition of a topic, and no restore is about to replace it.
     fn is_protected_partition(&self, log: LogKeys<'_>) -> bool {
-        let record = topic_of_partition(log.0).map(topic_record_name);
+        let exists = |name: &Vec<u8>| self.view(LogKeys(name)).is_some_and(|it| it.exists());
         let mut operations = self.transaction.operations.log_operations();
         self.has_level_13()
-            && record.is_some_and(|it| self.view(LogKeys(&it)).is_some_and(|it| it.exists()))
+            && partition_companions(log.0).is_some_and(|names| names.iter().all(exists))
             && !operations.any(|it| it.opcode == LogOpcode::BeginRestore && it.name() == log.0)
     }
 

@@ -20,6 +20,8 @@ use crate::outcome::AbortReason;
 
 /// How long a log remembers an idempotent producer after its last batch.
 const PRODUCER_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The number of idempotent producers that a log remembers. A new one replaces the most idle one.
+const PRODUCERS_MAX: usize = 10_000;
 const KAFKA_PRODUCER: u64 = 1 << 63;
 /// Sequence numbers wrap around at 2^31.
 const SEQUENCE_MASK: u64 = (1 << 31) - 1;
@@ -61,6 +63,8 @@ impl Execution<'_, '_> {
         let offset = view.end_offset();
         if let Ok(id) = u64::try_from(header.producer).map(|id| id | KAFKA_PRODUCER) {
             let known = view.producer(id).map(|producer| producer.cursor);
+            let evicted =
+                known.map_or_else(|| idlest(view.producers_from(KAFKA_PRODUCER)), |_| None);
             let mut cursor = match order(known, &header, may_resume != 0)? {
                 Order::Next(cursor) => Cursor { epoch: id, ..cursor },
                 Order::Repeated(low_bits) => {
@@ -74,12 +78,22 @@ impl Execution<'_, '_> {
             cursor.positions.rotate_right(1);
             cursor.positions[0] = count << OFFSET_BITS | offset & OFFSET_MASK;
             let expires_ms = self.edit.ms().saturating_add(PRODUCER_TTL_MS);
+            if let Some(evicted) = evicted {
+                self.edit.logs().put_producer(log, head, evicted, None);
+            }
             self.edit.logs().put_producer(log, head, id, Some(Producer { cursor, expires_ms }));
         }
         self.add_batch(placed, operation, head, self.edit.ms())?;
         *self.first_position = Some(offset);
         Ok(())
     }
+}
+
+/// Returns the producer that must make room for a new one, if any.
+fn idlest(producers: &[Producer]) -> Option<u64> {
+    let is_full = producers.len() >= PRODUCERS_MAX;
+    let idlest = is_full.then(|| producers.iter().min_by_key(|producer| producer.expires_ms));
+    idlest.flatten().map(|producer| producer.cursor.epoch)
 }
 
 /// Compares a batch with what the log knows of its producer.
