@@ -39,9 +39,10 @@ impl CheckedBatch {
         Ok(checked)
     }
 
-    /// Checks the record batch within a stored batch, such as one from a backup.
-    pub fn check_stored(batch: &[u8], value_bytes_max: usize) -> Result<(), RecordsError> {
-        check(batch, CheckedBatch::bytes_max(value_bytes_max)).map(drop)
+    /// Checks the checksum of a record batch that a log has stored, such as one from a backup. Its
+    /// records were checked then, and decompressing a write full of batches would block a thread.
+    pub fn check_stored(batch: &[u8]) -> Result<(), RecordsError> {
+        frame::verify(batch)
     }
 
     /// Returns the size of the largest record batch that fits into a value of `value_bytes_max`.

@@ -47,14 +47,23 @@ impl Compression {
     }
 
     pub(crate) fn decompress(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, RecordsError> {
-        Ok(Cow::Owned(match self {
+        let mut rest = bytes;
+        let records = match self {
             Compression::None => return Ok(Cow::Borrowed(bytes)),
-            Compression::Gzip => read_all(Ok(flate2::bufread::MultiGzDecoder::new(bytes)))?,
-            Compression::Snappy => snappy(bytes)?,
-            Compression::Lz4 => read_all(Ok(lz4_flex::frame::FrameDecoder::new(bytes)))?,
-            Compression::Zstd => read_all(zstd::stream::read::Decoder::with_buffer(bytes))?,
-        }))
+            Compression::Gzip => read_all(Ok(flate2::bufread::GzDecoder::new(&mut rest)))?,
+            Compression::Snappy => snappy(std::mem::take(&mut rest))?,
+            Compression::Lz4 if !has_independent_blocks(bytes) => return Err(MALFORMED),
+            Compression::Lz4 => read_all(Ok(lz4_flex::frame::FrameDecoder::new(&mut rest)))?,
+            Compression::Zstd => read_all(zstd::stream::read::Decoder::with_buffer(&mut rest))?,
+        };
+        // Some consumers would ignore a second gzip member or LZ4 frame.
+        if rest.is_empty() { Ok(Cow::Owned(records)) } else { Err(MALFORMED) }
     }
+}
+
+/// Returns whether an LZ4 frame has the only form that Java's consumers can decode.
+fn has_independent_blocks(frame: &[u8]) -> bool {
+    matches!(frame, [0x04, 0x22, 0x4d, 0x18, flags, ..] if flags & 0x21 == 0x20)
 }
 
 fn read_all(decoder: io::Result<impl Read>) -> Result<Vec<u8>, RecordsError> {

@@ -10,13 +10,17 @@ use crate::record::{Record, put_record};
 
 /// Returns the first records at `positions` of a [record batch](Batch::records) as a native batch:
 /// at least one, and no further one that would exceed `bytes_max`. A null value becomes empty.
+/// Returns a native batch whole.
 ///
 /// Requires: the batch has a record at `positions`.
 pub fn to_native(
-    stored: &StoredBatch,
+    stored: StoredBatch,
     positions: Range<u64>,
     bytes_max: usize,
 ) -> Result<StoredBatch, RecordsError> {
+    if !Batch::has_records(&stored.bytes) {
+        return Ok(stored);
+    }
     let batch = Batch::open(&stored.bytes)?;
     let (_, records) = frame::open(batch.records().ok_or(BatchError::Version)?)?;
     let first = stored.position.saturating_sub(batch.summary().extent);

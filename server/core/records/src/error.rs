@@ -8,10 +8,10 @@ pub enum RecordsError {
     /// The batch has a message format that Kafka 4.0 has removed.
     #[error("the batch has message format {0}, but only format 2 is supported")]
     OldFormat(i8),
-    /// The batch is truncated, or does not match its checksum.
+    /// The batch has a damaged header, or does not match its checksum.
     #[error("the batch is corrupt: {0}")]
     Corrupt(&'static str),
-    /// The batch is intact, but violates a rule of the format.
+    /// The batch violates a rule of the format.
     #[error("the batch is invalid: {0}")]
     Invalid(&'static str),
     /// The batch belongs to a transaction.

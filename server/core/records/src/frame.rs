@@ -18,18 +18,23 @@ const CHECKSUM_OFFSET: usize = RecordsHeader::ATTRIBUTES_OFFSET - 4;
 
 /// Checks that `batch` is exactly one record batch, and that it matches its checksum.
 pub(crate) fn verify(batch: &[u8]) -> Result<(), RecordsError> {
-    const TRUNCATED: RecordsError = RecordsError::Corrupt("it is shorter than its length");
+    const TRUNCATED: RecordsError = RecordsError::Invalid("it is shorter than its length");
     let mut rest = batch.get(..RecordsHeader::ATTRIBUTES_OFFSET).ok_or(TRUNCATED)?;
-    let (_, length, _, magic) = (rest.get_i64(), rest.get_u32(), rest.get_i32(), rest.get_i8());
+    let (offset, length, _, magic) =
+        (rest.get_i64(), rest.get_u32(), rest.get_i32(), rest.get_i8());
     let bytes = PREFIX_BYTES + length as usize;
     if (0..MAGIC).contains(&magic) {
         Err(RecordsError::OldFormat(magic))
     } else if magic != MAGIC {
         Err(RecordsError::Corrupt("its message format is unknown"))
-    } else if bytes > batch.len() || bytes < RecordsHeader::BYTES {
+    } else if bytes > batch.len() {
         Err(TRUNCATED)
+    } else if bytes < RecordsHeader::BYTES {
+        Err(RecordsError::Corrupt("its length is less than that of a header"))
     } else if bytes < batch.len() {
         Err(RecordsError::Invalid("a partition must have exactly one batch in a request"))
+    } else if offset != 0 {
+        Err(RecordsError::Invalid("its base offset is not 0"))
     } else if rest.get_u32() == checksum(batch) {
         Ok(())
     } else {
