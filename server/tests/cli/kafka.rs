@@ -1,6 +1,6 @@
 //! Tests of the Kafka port of real nodes. The `kafka` crate tests the protocol itself.
 
-use std::io;
+use std::io::{self, Write};
 
 use kit::cluster::Port;
 use kit::{ports, wait};
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use self::wire::{API_VERSIONS, Metadata, batch, call, fetch, frame, metadata, produce};
-use crate::support::http::get_console;
+use crate::support::http::{get_console, send};
 use crate::support::{Certificates, Cluster, Dir, Node, block_on, holdfast, layout, run, words};
 
 mod wire;
@@ -36,6 +36,21 @@ fn every_node_lists_the_advertised_addresses_of_all_nodes() {
         [(1, addresses[0].clone()), (2, addresses[1].clone()), (3, "c.test:9092".into())];
     for address in &addresses {
         wait::until("all brokers are listed", || metadata(address, "orders").brokers == expected);
+    }
+}
+
+#[test]
+fn log_says_why_the_node_closes_a_connection() {
+    let (node, address) = start(&[]);
+    for (address, request, reason) in [
+        (&address, frame((1, 99), &[]), "version 99 of Kafka's API Fetch is not supported"),
+        (&node.endpoint, frame(API_VERSIONS, &[]), "Kafka clients need the port of --kafka-listen"),
+    ] {
+        // The node logs one such line per second.
+        wait::until(reason, || {
+            send(address, "").write_all(&request).unwrap();
+            node.cluster.log(1).lines().any(|line| line.contains("WARN") && line.contains(reason))
+        });
     }
 }
 

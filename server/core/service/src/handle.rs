@@ -123,8 +123,8 @@ impl Handle {
         self.dispatcher.abandon(id);
     }
 
-    /// Makes an unanswered [`TopicOp::Await`](crate::topics::TopicOp::Await) fail, unless its reply
-    /// is ready.
+    /// Makes an unanswered [`TopicOp::Await`](crate::topics::TopicOp::Await) end as if a log had
+    /// changed.
     pub fn end_wait(&mut self, id: u64) {
         self.dispatcher.end_wait(id);
     }

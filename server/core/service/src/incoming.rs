@@ -2,17 +2,21 @@
 //!
 //! The module knows nothing of a port's protocol or of its connection limit.
 
+use std::fmt::Display;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use support::accept::back_off;
+use support::clock::Clock;
+use support::rate_limiter::RateLimiter;
 use tls::{Arrival, Port};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::api::source::Api;
+use crate::api::source::{Api, Source};
 use crate::limits::transport::HANDSHAKE_TIMEOUT;
 use crate::{audit, socket};
 
@@ -96,5 +100,17 @@ impl Incoming {
             audit::rejected_handshake(api, from, reason);
         }
         arrival
+    }
+}
+
+/// Logs why the node closes a connection, for a protocol that cannot tell the client. The node logs
+/// one such line per second, with the number of lines that it has left out.
+pub fn log_closed(source: Source, reason: impl Display) {
+    static LIMIT: LazyLock<(Clock, RateLimiter)> =
+        LazyLock::new(|| (Clock::start(), RateLimiter::new(1_000_000)));
+    let (clock, limiter) = &*LIMIT;
+    if let Some(left_out) = limiter.try_acquire(clock.now()) {
+        let (api, client) = (source.api.name(), source.address.map(tracing::field::display));
+        tracing::warn!(api, client, left_out, "closed a client connection: {reason}");
     }
 }

@@ -52,6 +52,10 @@ pub async fn serve(
     if first.is_err() && wrong_port::is_http2(&input) {
         return Box::pin(wrong_port::serve(&mut stream, input)).await;
     }
+    if first.is_err() && wrong_port::is_kafka(&input) {
+        let reason = "this is the native port; Kafka clients need the port of --kafka-listen";
+        crate::incoming::log_closed(source_of(&stream), reason);
+    }
     slot.handshake_received();
     if probe::is_probe(&stream, &first) {
         return Box::pin(probe::serve(stream, input, first, slot, &service)).await;

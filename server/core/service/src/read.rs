@@ -630,6 +630,11 @@ fn fetch_for_prefix(query: Box<PrefixQuery>, missing: page::MissingValues) -> Bo
     Fetch::new(Partial::Prefix(query), missing)
 }
 
+/// Returns the step that converts a page of a prefix once the state is unlocked.
+fn unlocked_prefix(query: Box<PrefixQuery>) -> Step<Reply> {
+    Step::Unlocked(Unlocked::Prefix(query).into())
+}
+
 /// Returns the fetch after which a read of partitions ends.
 fn fetch_for_partitions(
     result: partitions::UnfinishedFetch,

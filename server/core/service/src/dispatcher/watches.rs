@@ -131,12 +131,20 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// See [`Handle::end_wait`](crate::Handle::end_wait).
     pub(crate) fn end_wait(&mut self, id: u64) {
-        self.abandon(id);
         for key in self.cursors.keys() {
             if self.cursors.get_mut(key).is_some_and(|cursor| cursor.pending.id == id) {
                 self.recall(key);
                 self.resume_log_read(key, 0);
             }
+        }
+        for _ in 0..self.confirmed.len() {
+            let mut read = self.confirmed.pop().expect("the queue has that many reads");
+            if let Query::Await(logs) = &mut read.query
+                && read.pending.id == id
+            {
+                logs.clear();
+            }
+            self.confirmed.push(read);
         }
     }
 

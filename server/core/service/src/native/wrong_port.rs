@@ -34,6 +34,12 @@ pub(super) fn is_http2(input: &[u8]) -> bool {
     input.starts_with(&PREFACE[..4])
 }
 
+/// Whether `input` starts like the first request of a Kafka client: a length below 64 KiB, and the
+/// API `Metadata`, `SaslHandshake` or `ApiVersions`. Such a client cannot be sent an error.
+pub(super) fn is_kafka(input: &[u8]) -> bool {
+    matches!(input, [0, 0, _, _, 0, 3 | 17 | 18, ..])
+}
+
 /// Fails all calls of a connection whose first bytes are in `input`.
 pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),

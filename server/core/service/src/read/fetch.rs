@@ -10,7 +10,7 @@ use protocol::{Certainty, Error, ErrorCode, Item, Response};
 use super::batch_page::UnfinishedBatches;
 use super::errors::explain;
 use super::kv::KvQuery;
-use super::log_page::UnfinishedPage;
+use super::log_page::{UnfinishedPage, convert_records};
 use super::log_prefix::PrefixQuery;
 use super::page::MissingValues;
 use super::partitions::UnfinishedFetch;
@@ -97,7 +97,7 @@ impl Fetch {
             Partial::Result(result) => Step::Done(result),
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
             Partial::Transaction(record) => Step::Unfinished(Query::Transaction(record)),
-            Partial::Log(page) => Step::Done(page.finish()?),
+            Partial::Log(page) => Step::Done(convert_records(page.finish()?)?),
             Partial::Prefix(query) => query.end_round()?,
             Partial::Partitions(pages) => Step::Done(pages.finish()?),
             Partial::Batches(page) => Step::Done(page.finish()?),

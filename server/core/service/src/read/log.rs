@@ -10,9 +10,9 @@ use state::{AbortReason, ApplyBudget, LogView, RELEASE_0_2_LEVEL, log_tail_keys}
 
 use super::errors::{abort_error, future_position, restoring_error};
 use super::fetch::{Fetch, Partial};
-use super::log_page::{UnfinishedPage, missed, missed_forgotten, missed_since};
+use super::log_page::{UnfinishedPage, has_records, missed, missed_forgotten, missed_since};
 use super::page::Page;
-use super::{LogWait, Query, Reply, STEP_COST_MAX, Step, View};
+use super::{LogWait, Query, Reply, STEP_COST_MAX, Step, Unlocked, View};
 use crate::api::op_result::OpResult;
 
 /// A page of a list takes no further log once it has this size. One log takes less than 300 KiB.
@@ -75,7 +75,10 @@ impl View<'_> {
         let time_ms_min = if let LogStart::Time(time_ms) = read.start { time_ms } else { 0 };
         let page = UnfinishedPage { log: read.log, page, values, time_ms_min, beginning };
         Ok(match size.into_missing(self.reader) {
-            None => Step::Done(Reply::Result(page.finish()?)),
+            None => match page.finish()? {
+                page if has_records(&page) => Step::Unlocked(Unlocked::Page(page).into()),
+                page => Step::Done(Reply::Result(OpResult::Log(LogResponse::Page(page)))),
+            },
             Some(missing) => Step::NeedsValues(Fetch::new(Partial::Log(page), missing)),
         })
     }

@@ -32,12 +32,12 @@ pub(super) struct UnfinishedPage {
 }
 
 impl UnfinishedPage {
-    /// Unpacks the batches, and finds the first message that the reader wants.
+    /// Unpacks the batches, and finds the first message that the reader wants. The caller must then
+    /// [convert](convert_records) the page.
     ///
     /// Requires: the values are loaded.
-    pub(super) fn finish(self) -> Result<OpResult, Error> {
+    pub(super) fn finish(self) -> Result<LogPage, Error> {
         let UnfinishedPage { log, mut page, values, time_ms_min, beginning } = self;
-        let corrupt = |error: &dyn Display| Error::not_done(ErrorCode::Corrupt, error.to_string());
         for (content, value) in values {
             let take = |BatchInfo { position, time_ms, .. }, bytes| {
                 if position >= page.start && time_ms >= time_ms_min {
@@ -58,21 +58,21 @@ impl UnfinishedPage {
             }
             page.start = first;
         }
-        convert_records(&mut page).map_err(|error| corrupt(&error))?;
-        Ok(OpResult::Log(LogResponse::Page(page)))
+        Ok(page)
     }
 }
 
 /// Replaces the record batches of Kafka's producers by native ones. The page ends early if they grow
 /// beyond its size limit.
-fn convert_records(page: &mut LogPage) -> Result<(), RecordsError> {
-    if !page.batches.iter().any(|batch| Batch::has_records(&batch.bytes)) {
-        return Ok(());
+pub(super) fn convert_records(mut page: LogPage) -> Result<OpResult, Error> {
+    if !has_records(&page) {
+        return Ok(OpResult::Log(LogResponse::Page(page)));
     }
     let mut bytes = 0;
     for stored in std::mem::take(&mut page.batches) {
         let last = stored.position;
-        let batch = for_native_reader(stored, page.start..u64::MAX, bytes)?;
+        let batch = for_native_reader(stored, page.start..u64::MAX, bytes)
+            .map_err(|error| corrupt(&error))?;
         let has_room = RangeReply::has_room(page.batches.len(), bytes, batch.encoded_bytes());
         let is_whole = has_room && batch.position == last;
         bytes += batch.encoded_bytes();
@@ -83,7 +83,12 @@ fn convert_records(page: &mut LogPage) -> Result<(), RecordsError> {
             break;
         }
     }
-    Ok(())
+    Ok(OpResult::Log(LogResponse::Page(page)))
+}
+
+/// Returns whether converting a page takes too long for the state lock.
+pub(super) fn has_records(page: &LogPage) -> bool {
+    page.batches.iter().any(|batch| Batch::has_records(&batch.bytes))
 }
 
 /// Returns a native batch as it is. Of a record batch, returns the first messages at `positions` that
@@ -93,15 +98,16 @@ pub(super) fn for_native_reader(
     positions: Range<u64>,
     page_bytes: usize,
 ) -> Result<StoredBatch, RecordsError> {
-    if !Batch::has_records(&stored.bytes) {
-        return Ok(stored);
-    }
     let overhead = StoredBatch::OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + LOG_NAME_BYTES_MAX;
     records::to_native(
-        &stored,
+        stored,
         positions,
         RANGE_PAGE_BYTES_MAX.saturating_sub(page_bytes + overhead),
     )
+}
+
+pub(super) fn corrupt(error: &dyn Display) -> Error {
+    Error::not_done(ErrorCode::Corrupt, error.to_string())
 }
 
 pub(super) fn missed(log: &[u8], position: u64, beginning: u64) -> Error {

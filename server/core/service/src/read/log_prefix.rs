@@ -19,7 +19,9 @@ use self::token::Token;
 use self::window::Window;
 use super::errors::{abort_error, future_position};
 use super::page::Page;
-use super::{LogWait, Query, Reply, STEP_COST_MAX, Step, Usage, View, fetch_for_prefix};
+use super::{
+    LogWait, Query, Reply, STEP_COST_MAX, Step, Usage, View, fetch_for_prefix, unlocked_prefix,
+};
 use crate::api::op_result::OpResult;
 
 mod cache;
@@ -49,6 +51,8 @@ struct Reading {
     window: Window,
     /// Present while the window is being filled.
     load: Option<Load>,
+    /// Whether the window has just been filled, and waits for [`PrefixQuery::convert_page`].
+    is_fresh: bool,
 }
 
 impl PrefixQuery {
@@ -90,8 +94,22 @@ impl PrefixQuery {
             return Ok(Step::Unfinished(Query::Prefix(self)));
         }
         reading.load = None;
+        if reading.window.has_records() {
+            self.reading = Some(Reading { is_fresh: true, ..reading });
+            return Ok(Step::Unfinished(Query::Prefix(self)));
+        }
         reading.window.separate()?;
         Ok(Step::Done(self.page(reading, false)?))
+    }
+
+    /// Takes a page from a window with record batches. The state must not be locked.
+    pub(super) fn convert_page(mut self) -> Result<OpResult, Error> {
+        let mut reading = self.reading.take().expect("the query has a window");
+        let is_fresh = std::mem::take(&mut reading.is_fresh);
+        if is_fresh {
+            reading.window.separate()?;
+        }
+        self.page(reading, !is_fresh)
     }
 
     /// Takes a page from the window. If that `is_old`, it cannot show that no messages follow.
@@ -147,6 +165,7 @@ impl PrefixQuery {
             merge: Merge::new(prefix.clone(), reader),
             window: Window::default(),
             load: None,
+            is_fresh: false,
         };
         let continued = token
             .filter(|it| it.next == position && !skip)
@@ -166,7 +185,11 @@ impl View<'_> {
         usage: &mut Usage,
     ) -> Result<Step<Reply>, Error> {
         let mut reading = query.reading.take().map_or_else(|| query.start(self.state), Ok)?;
-        let Reading { merge, window, load } = &mut reading;
+        let Reading { merge, window, load, .. } = &mut reading;
+        if load.is_none() && window.has_records() {
+            query.reading = Some(reading);
+            return Ok(unlocked_prefix(query));
+        }
         if load.is_none() && !window.is_empty() {
             return Ok(Step::Done(Reply::Result(query.page(reading, true)?)));
         }

@@ -1,9 +1,10 @@
 //! Reads several logs by offset, and waits for their next messages.
 
 use bytes::Bytes;
-use protocol::{Error, ErrorCode, KeyRange, StoredBatch};
+use protocol::{Error, KeyRange, StoredBatch};
 use state::{ApplyBudget, BatchInfo, LogView, State, ValueContent, log_tail_keys};
 
+use super::log_page::corrupt;
 use super::page::Page;
 use super::{LogWait, Query, Reply, STEP_COST_MAX, Step, View, fetch_for_partitions};
 use crate::api::op_result::OpResult;
@@ -62,7 +63,7 @@ impl View<'_> {
         })
     }
 
-    /// Ends the wait if one of the logs has changed, and otherwise suspends it.
+    /// Ends the wait if one of the logs has changed or if there is none, and otherwise suspends it.
     pub(super) fn await_change(
         &self,
         logs: Vec<(Bytes, Bounds)>,
@@ -130,7 +131,7 @@ impl UnfinishedFetch {
                 }
             };
             let unpacked = content.unpack(&bytes, take);
-            unpacked.map_err(|error| Error::not_done(ErrorCode::Corrupt, error.to_string()))?;
+            unpacked.map_err(|error| corrupt(&error))?;
         }
         Ok(OpResult::Topic(TopicReply::Fetched(self.pages)))
     }

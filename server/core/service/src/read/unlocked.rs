@@ -1,9 +1,12 @@
 //! The work of a read that grows with the size of its result, and so must not hold the state lock.
 
 use engine::{Pin, Reader};
+use protocol::{Error, LogPage, RANGE_PAGE_BYTES_MAX, Response};
 
 use super::fetch::{Fetch, Partial};
 use super::kv::KvQuery;
+use super::log_page::convert_records;
+use super::log_prefix::PrefixQuery;
 use super::page::Page;
 use super::{Query, Step};
 use crate::api::kv::KvResult;
@@ -16,6 +19,10 @@ pub(crate) enum Unlocked {
     Copy(Box<KvQuery>, Pin),
     /// Pass a large result to the sink, which may sort or measure it.
     Reply(KvResult),
+    /// Convert the record batches in a page of a log.
+    Page(LogPage),
+    /// Take a page from a window that has record batches.
+    Prefix(Box<PrefixQuery>),
 }
 
 impl Unlocked {
@@ -24,6 +31,9 @@ impl Unlocked {
         match self {
             Unlocked::Copy(query, _) => query.bytes(),
             Unlocked::Reply(result) => result.estimated_bytes(),
+            // The batches may grow to a full page.
+            Unlocked::Page(_) => RANGE_PAGE_BYTES_MAX,
+            Unlocked::Prefix(query) => query.bytes(),
         }
     }
 
@@ -32,6 +42,8 @@ impl Unlocked {
         let (mut query, pin) = match self {
             Unlocked::Copy(query, pin) => (query, pin),
             Unlocked::Reply(result) => return Step::Done(OpResult::Kv(result)),
+            Unlocked::Page(page) => return done(convert_records(page)),
+            Unlocked::Prefix(query) => return done(query.convert_page()),
         };
         let mut page = Page::new(0);
         query.copy_listing(reader, &mut page);
@@ -40,4 +52,8 @@ impl Unlocked {
             Some(missing) => Step::NeedsValues(Fetch::new(Partial::Kv(query), missing)),
         }
     }
+}
+
+fn done(result: Result<OpResult, Error>) -> Step<OpResult> {
+    Step::Done(result.unwrap_or_else(|error| Response::Error(error).into()))
 }

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use protocol::{
     Batch, Consistency, Error, ErrorCode, LogAction, LogOperation, LogRequest, LogWrite, Operation,
-    Origin, VALUE_BYTES_MAX,
+    Origin,
 };
 use records::{CheckedBatch, RecordsError};
 use replica::SpaceNeed;
@@ -106,7 +106,7 @@ fn check_batch(log: &[u8], bytes: &[u8], is_append: bool) -> Result<(), Error> {
     }
     let check = |batch: Batch<'_>| match batch.records().filter(|_| !is_append) {
         // A backup has the record batches of Kafka's producers.
-        Some(records) => CheckedBatch::check_stored(records, VALUE_BYTES_MAX),
+        Some(records) => CheckedBatch::check_stored(records),
         None => Ok(batch.check()?),
     };
     let opened = Batch::open(bytes).map_err(RecordsError::from);

@@ -4,16 +4,13 @@
 //! from another log or cluster. The window splits such batches.
 
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use protocol::{
-    Batch, BatchBuilder, BatchError, Error, ErrorCode, PrefixPage, RangeReply, StoredBatch,
-};
+use protocol::{Batch, BatchBuilder, BatchError, Error, PrefixPage, RangeReply, StoredBatch};
 use state::{BatchInfo, ValueContent};
 
-use crate::read::log_page::for_native_reader;
+use crate::read::log_page::{corrupt, for_native_reader};
 
 /// A window keeps the batches with the lowest positions that fit into this size.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
@@ -61,6 +58,11 @@ impl Window {
     /// Returns whether the logs may have messages after those of the window.
     pub(super) fn has_end(&self) -> bool {
         self.positions.end < u64::MAX
+    }
+
+    /// Returns whether taking a page may decompress a batch.
+    pub(super) fn has_records(&self) -> bool {
+        self.pieces.iter().any(|piece| Batch::has_records(&piece.batch.bytes))
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -235,8 +237,4 @@ impl Piece {
     fn bytes(&self) -> usize {
         size_of::<Piece>() + self.batch.bytes.len()
     }
-}
-
-fn corrupt(error: &dyn Display) -> Error {
-    Error::not_done(ErrorCode::Corrupt, error.to_string())
 }
