@@ -11,6 +11,7 @@ use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use protocol::{ErrorCode, LogAction, LogStatus};
+use state::TOPIC_RECORDS;
 use tokio::task::JoinSet;
 
 pub(crate) use self::batches::{BatchScan, batch_records, log_id_of, read_batches};
@@ -45,7 +46,11 @@ pub async fn count_logs(client: &Client) -> client::Result<u64> {
 
 /// Deletes all logs.
 pub(crate) async fn delete_all(client: &Client) -> Result<(), Failure> {
-    for logs in list(client, KeyRange::all()).await?.chunks(CONCURRENT_LOGS) {
+    // The partitions of a topic cannot be deleted before its record.
+    let is_record = |log: &LogStatus| log.name.starts_with(TOPIC_RECORDS.as_bytes());
+    let (records, others): (Vec<_>, _) =
+        list(client, KeyRange::all()).await?.into_iter().partition(is_record);
+    for logs in records.chunks(CONCURRENT_LOGS).chain(others.chunks(CONCURRENT_LOGS)) {
         let mut deletes = JoinSet::new();
         for status in logs {
             let log = client.log(status.name.clone());

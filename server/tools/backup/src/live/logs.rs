@@ -340,9 +340,8 @@ impl Comparison {
             let log = escaped(&log.name);
             Failure::failed(format!("the backup has a malformed batch of log `{log}`: {error}"))
         };
-        let native = Batch::has_records(&saved.bytes).then(|| records::to_native(saved, 0..u64::MAX, usize::MAX));
-        let native = native.transpose().map_err(|error| malformed(&error))?;
-        let saved = native.as_ref().unwrap_or(saved);
+        let saved = records::to_native(saved.clone(), 0..u64::MAX, usize::MAX)
+            .map_err(|error| malformed(&error))?;
         let batch = Batch::open(&saved.bytes).map_err(|error| malformed(&error))?;
         let mut messages = batch.messages(saved.position, saved.time_ms);
         while self.is_equal

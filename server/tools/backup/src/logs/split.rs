@@ -14,10 +14,10 @@ const SPAN_BYTES_MAX: usize = 20;
 /// The size of the marker that precedes a message's key and headers.
 const MARKER_BYTES: usize = 2;
 
-/// Returns the batches that replace `batch`. Only one that has a single message can exceed
-/// `bytes_max`.
+/// Returns the batches that replace `batch`. Only one that has a single message, or the record
+/// batch of a Kafka producer, can exceed `bytes_max`.
 pub(super) fn split(batch: StoredBatch, bytes_max: usize) -> Result<Vec<StoredBatch>, BatchError> {
-    if batch.bytes.len() <= bytes_max {
+    if batch.bytes.len() <= bytes_max || Batch::has_records(&batch.bytes) {
         return Ok(vec![batch]);
     }
     let messages = messages_of(&batch)?;
