@@ -36,7 +36,7 @@ pub(crate) async fn answer(
         ApiKey::InitProducerId => {
             call.respond(&init_producer_id(client, &call.decode(body)?).await, out)
         }
-        ApiKey::Fetch => call.respond(&fetch(client, call, call.decode(body)?).await, out),
+        ApiKey::Fetch => call.respond(&fetch(client, call.decode(body)?).await, out),
         ApiKey::ListOffsets => call.respond(&list_offsets(client, call.decode(body)?).await, out),
         ApiKey::CreateTopics
         | ApiKey::DeleteTopics

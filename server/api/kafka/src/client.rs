@@ -4,31 +4,41 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::Error;
+use kafka_protocol::ResponseError;
+use protocol::{Error, ErrorCode};
 use service::topics::{Permission, Refusal, Verb};
 use service::{Handle, Op, OpResult};
 
 use crate::broker::Broker;
 use crate::failure::Failure;
 use crate::own_logs;
-use crate::topic::Topic;
+use crate::topic::{Topic, check_name};
 
 pub(crate) struct Client {
     pub(crate) broker: Arc<Broker>,
     pub(crate) handle: Handle,
     pub(crate) address: SocketAddr,
     last_id: u64,
+    turn: usize,
+    /// The result of catching up during the current request.
+    caught_up: Option<Result<(), Failure>>,
 }
 
 impl Client {
     pub(crate) fn new(broker: Arc<Broker>, handle: Handle, address: SocketAddr) -> Client {
-        Client { broker, handle, address, last_id: 0 }
+        Client { broker, handle, address, last_id: 0, turn: 0, caught_up: None }
     }
 
     /// Returns an ID that no other operation of this client has.
     pub(crate) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
+    }
+
+    /// Returns the next of `count` indexes in rotation.
+    pub(crate) fn next_turn(&mut self, count: usize) -> usize {
+        self.turn = (self.turn + 1) % count.max(1);
+        self.turn
     }
 
     /// Executes an operation with the client's permissions.
@@ -47,8 +57,27 @@ impl Client {
         if self.permits(any_of)? {
             return Ok(());
         }
-        self.broker.catch_up().await?;
+        self.catch_up().await?;
         if self.permits(any_of)? { Ok(()) } else { Ok(self.handle.check(&any_of[0])?) }
+    }
+
+    /// Waits until this node has applied all that was committed before the current request arrived.
+    pub(crate) async fn catch_up(&mut self) -> Result<(), Failure> {
+        let result = match self.caught_up.take() {
+            Some(result) => result,
+            None => self.broker.catch_up().await,
+        };
+        self.caught_up.insert(result).clone()
+    }
+
+    /// Begins a request. Fails if the client's credential has ended, or if the cluster has begun to
+    /// require one.
+    pub(crate) fn begin_request(&mut self) -> Result<(), Error> {
+        self.caught_up = None;
+        match self.handle.permits(&Permission::ADMIN) {
+            Err(error) if error.code == ErrorCode::Unauthenticated => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Returns whether the client has one of the permissions. Writes no audit line.
@@ -59,17 +88,20 @@ impl Client {
     /// Returns a topic that the client may see: it has a permission on the first partition, or would
     /// have one if the topic existed. A topic is missing only if a current node lacks it.
     pub(crate) async fn find_topic(&mut self, name: &str) -> Result<Option<Arc<Topic>>, Failure> {
-        let mut topic = self.broker.catalog.find(name).await?;
-        if topic.is_none() {
-            self.broker.catch_up().await?;
-            topic = self.broker.catalog.find(name).await?;
+        check_name(name)?;
+        let mut topic = self.broker.catalog.find(name).await;
+        if topic == Ok(None) {
+            self.catch_up().await?;
+            topic = self.broker.catalog.find(name).await;
         }
+        let first = || format!("{name}/0").into();
         let logs = match &topic {
-            Some(topic) => vec![topic.log(0)?],
-            None => vec![format!("{name}/0").into(), Bytes::copy_from_slice(name.as_bytes())],
+            Ok(Some(topic)) => vec![topic.log(0)?],
+            Ok(None) => vec![first(), Bytes::copy_from_slice(name.as_bytes())],
+            Err(_) => vec![first()],
         };
         self.authorize(&logs.iter().flat_map(|log| to_describe(log)).collect::<Vec<_>>()).await?;
-        Ok(topic)
+        topic
     }
 
     /// Like [`Client::find_topic`], but a missing topic is an error.
@@ -84,7 +116,14 @@ impl Client {
         partition: i32,
         verbs: [Verb; N],
     ) -> Result<Bytes, Failure> {
-        let log = topic.as_ref().map_err(Failure::clone)?.log(partition)?;
+        let log = match topic {
+            // To a request for a partition, a topic with an invalid name is only missing.
+            Err(failure) if failure.error == ResponseError::InvalidTopicException => {
+                Err(Refusal::NoLog.into())
+            }
+            Err(failure) => Err(failure.clone()),
+            Ok(topic) => topic.log(partition),
+        }?;
         self.authorize(&verbs.map(|verb| Permission::key(verb, &log))).await?;
         Ok(log)
     }

@@ -28,6 +28,8 @@ mod transport;
 
 /// The length of a frame and its API.
 const START_BYTES: usize = wire::LENGTH_BYTES + size_of::<i16>();
+/// The first bytes that a TLS client sends. As the length of a request, they exceed every limit.
+const TLS_HANDSHAKE: [u8; 2] = [0x16, 3];
 
 /// What the listener knows about a client.
 pub(crate) struct Peer {
@@ -92,6 +94,9 @@ async fn admit<S: AsyncRead + AsyncWrite + Unpin>(
             transport.output.extend_from_slice(&answer);
             return Err(io::Error::other("a native client has connected to the Kafka port"));
         }
+        if transport.input.starts_with(&TLS_HANDSHAKE) {
+            return Err(io::Error::other("the client uses TLS, but the Kafka port has none"));
+        }
         if wire::peek_api(&transport.input).is_some_and(|api| !exchange.takes(api)) {
             let credentials = Credentials { certificate, source, ..Credentials::default() };
             return broker.service.authenticate(credentials).await.map_err(io::Error::other);
@@ -123,8 +128,8 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
     // A producer with `acks=0` may close the connection right after its last request.
     let mut has_ended = false;
     loop {
-        transport.release_request();
         pipeline.respond(&mut transport.output)?;
+        transport.set_request_bytes(pipeline.bytes());
         let next = wire::peek(&transport.input, true)?;
         let wanted = next.map_or(START_BYTES, |(bytes, _)| bytes);
         let is_complete = transport.input.len() >= wanted;
@@ -138,6 +143,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
             || is_produce && pipeline.has_capacity() && client.handle.has_capacity();
         if is_complete && has_capacity && transport.output.len() <= KEPT_BYTES_MAX && !is_stopping {
             let (call, body) = Call::open(transport.take_frame(wanted))?;
+            client.begin_request().map_err(io::Error::other)?;
             if is_produce {
                 let request = call.decode(body)?;
                 pipeline.start(client, call, request).await?;

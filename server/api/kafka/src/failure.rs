@@ -76,9 +76,8 @@ impl From<Refusal> for Failure {
 impl From<RecordsError> for Failure {
     fn from(error: RecordsError) -> Failure {
         let code = match error {
-            RecordsError::OldFormat(_) => ResponseError::UnsupportedForMessageFormat,
             RecordsError::Corrupt(_) | RecordsError::Stored(_) => ResponseError::CorruptMessage,
-            RecordsError::Invalid(_) => ResponseError::InvalidRecord,
+            RecordsError::OldFormat(_) | RecordsError::Invalid(_) => ResponseError::InvalidRecord,
             RecordsError::Transactional => ResponseError::TransactionalIdAuthorizationFailed,
             RecordsError::TooLarge { .. } => ResponseError::MessageTooLarge,
         };

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use protocol::{Batch, RecordsHeader};
-use records::{Compression, append_for_kafka};
+use records::append_for_kafka;
 use service::topics::{
     FETCH_BYTES_MAX, Fetch, PartitionPage, PartitionRead, TopicOp, TopicReply, Verb,
 };
@@ -19,23 +18,18 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::own_logs::result_of;
-use crate::wire::Call;
 
-/// The first version whose clients can decompress Zstandard.
-const ZSTD_VERSION: i16 = 10;
+/// A waiting connection does not always notice that its client has left.
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// A fetch that has some data but wants more reads it again, so it pauses in between.
 const REREAD_PAUSE: Duration = Duration::from_millis(10);
 
 /// The page of each partition, or its error.
 pub(crate) type Pages = Vec<Result<PartitionPage, Failure>>;
 
-pub(crate) async fn fetch(
-    client: &mut Client,
-    call: &Call,
-    request: FetchRequest,
-) -> FetchResponse {
-    let deadline =
-        Instant::now() + Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0));
+pub(crate) async fn fetch(client: &mut Client, request: FetchRequest) -> FetchResponse {
+    let deadline = Instant::now()
+        + WAIT_MAX.min(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)));
     if request.session_epoch > 0 {
         return FetchResponse::default()
             .with_error_code(ResponseError::FetchSessionIdNotFound.code());
@@ -65,8 +59,8 @@ pub(crate) async fn fetch(
         );
     }
     // Our limit on a response is lower than the client's, so a fixed order could starve partitions.
-    let first = getrandom::u32().unwrap_or(0) as usize % reads.len().max(1);
-    let first = if size(request.max_bytes) > FETCH_BYTES_MAX { first } else { 0 };
+    let first =
+        if size(request.max_bytes) > FETCH_BYTES_MAX { client.next_turn(reads.len()) } else { 0 };
     reads.rotate_left(first);
     places.rotate_left(first);
     let fetch =
@@ -75,7 +69,7 @@ pub(crate) async fn fetch(
     let pages = read_enough(client, fetch.clone(), bytes_min, deadline).await;
     for ((page, read), [topic, partition]) in pages.into_iter().zip(&fetch.partitions).zip(places) {
         let data = &mut responses[topic].partitions[partition];
-        match page.and_then(|page| Ok((page.bounds, encode(&page, read, call.version)?))) {
+        match page.and_then(|page| Ok((page.bounds, encode(&page, read)?))) {
             Ok((bounds, records)) => {
                 let end = bounds.end.cast_signed();
                 (data.high_watermark, data.last_stable_offset) = (end, end);
@@ -137,26 +131,15 @@ async fn read_enough(
 }
 
 /// Returns the record batches of a page.
-fn encode(page: &PartitionPage, read: &PartitionRead, version: i16) -> Result<Bytes, Failure> {
+fn encode(page: &PartitionPage, read: &PartitionRead) -> Result<Bytes, Failure> {
     if !read.offset.is_some_and(|it| (page.bounds.start..=page.bounds.end).contains(&it)) {
         return Err(Failure::new(ResponseError::OffsetOutOfRange, "the offset is out of range"));
     }
     let mut out = Vec::with_capacity(page.batches.iter().map(|(_, batch)| batch.bytes.len()).sum());
     for (offset, batch) in &page.batches {
-        if version < ZSTD_VERSION && has_zstd(&batch.bytes) {
-            return Err(Failure::new(
-                ResponseError::UnsupportedCompressionType,
-                "the batch has zstd",
-            ));
-        }
         append_for_kafka(batch, *offset, &mut out)?;
     }
     Ok(out.into())
-}
-
-fn has_zstd(batch: &[u8]) -> bool {
-    let header = Batch::open(batch).ok().and_then(|it| RecordsHeader::read(it.records()?));
-    header.is_some_and(|it| Compression::of(it.attributes) == Ok(Compression::Zstd))
 }
 
 fn fail(data: &mut PartitionData, failure: &Failure) {
@@ -165,6 +148,7 @@ fn fail(data: &mut PartitionData, failure: &Failure) {
     data.error_code =
         if is_timeout { ResponseError::NotLeaderOrFollower.code() } else { failure.code() };
     data.high_watermark = -1;
+    data.aborted_transactions.take_if(|_| failure.error == ResponseError::OffsetOutOfRange);
 }
 
 fn size(bytes: i32) -> usize {

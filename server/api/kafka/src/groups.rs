@@ -92,7 +92,7 @@ impl Groups {
             ApiKey::DescribeGroups => respond!(admin_api::describe),
             ApiKey::ListGroups => respond!(admin_api::list),
             ApiKey::DeleteGroups => respond!(admin_api::delete),
-            other => Err(io::Error::other(format!("{other:?} is no request for groups"))),
+            _ => unreachable!("{call} is no request for groups"),
         }
     }
 

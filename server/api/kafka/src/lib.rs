@@ -17,6 +17,8 @@ mod client;
 mod connection;
 mod failure;
 mod fetch;
+#[cfg(feature = "simulated")]
+pub mod fuzzing;
 mod groups;
 mod layout;
 mod list_offsets;

@@ -1,5 +1,7 @@
 //! `ListOffsets`: finds the first offset, the end, or the first message since a time.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_offsets_response::{
@@ -23,14 +25,38 @@ pub(crate) async fn list_offsets(
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let (mut reads, mut places, mut topics) = (Vec::new(), Vec::new(), Vec::new());
+    let mut counts = BTreeMap::<_, usize>::new();
+    for topic in &request.topics {
+        for wanted in &topic.partitions {
+            *counts.entry((topic.name.clone(), wanted.partition_index)).or_default() += 1;
+        }
+    }
     for wanted in request.topics {
+        let name = &wanted.name;
         let (topic, mut partitions) = (client.topic(&wanted.name).await, Vec::new());
         for wanted in &wanted.partitions {
             let mut response = ListOffsetsPartitionResponse::default()
                 .with_partition_index(wanted.partition_index);
+            // A partition that is named twice gets one error.
+            let Some(count) = counts.remove(&(name.clone(), wanted.partition_index)) else {
+                continue;
+            };
             // Only a search by time reads messages.
             let verbs = [Verb::Read, if wanted.timestamp < 0 { Verb::Write } else { Verb::Read }];
-            match client.partition(&topic, wanted.partition_index, verbs).await {
+            let log = if count > 1 {
+                Err(Failure::new(
+                    ResponseError::InvalidRequest,
+                    "the request names the partition twice",
+                ))
+            } else if wanted.timestamp < EARLIEST {
+                Err(Failure::new(
+                    ResponseError::UnsupportedVersion,
+                    "this kind of offset needs a later version",
+                ))
+            } else {
+                client.partition(&topic, wanted.partition_index, verbs).await
+            };
+            match log {
                 Ok(log) => {
                     reads.push(PartitionRead {
                         log,
@@ -55,10 +81,7 @@ pub(crate) async fn list_offsets(
             (Err(failure), _) => Err(failure),
             (Ok(page), LATEST) => Ok((page.bounds.end.cast_signed(), -1)),
             (Ok(page), EARLIEST) => Ok((page.bounds.start.cast_signed(), -1)),
-            (Ok(page), 0..) => search(client, read.log, page.bounds, timestamp).await,
-            (Ok(_), _) => {
-                Err(Failure::new(ResponseError::UnsupportedVersion, "unknown kind of offset"))
-            }
+            (Ok(page), _) => search(client, read.log, page.bounds, timestamp).await,
         };
         let response = &mut topics[topic].partitions[partition];
         match found {

@@ -88,10 +88,7 @@ impl Exchange {
             }
             _ => {
                 refuse_sasl(&call, out)?;
-                return Err(io::Error::other(format!(
-                    "{:?} is out of place in a SASL exchange",
-                    call.api
-                )));
+                return Err(io::Error::other(format!("{call} is out of place in a SASL exchange")));
             }
         }
         Ok(None)

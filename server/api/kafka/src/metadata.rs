@@ -26,7 +26,7 @@ pub(crate) async fn metadata(
 ) -> Result<MetadataResponse, Failure> {
     let broker = Arc::clone(&client.broker);
     // A stale answer could have fewer partitions than the client has just been promised.
-    let current = broker.catch_up().await;
+    let current = client.catch_up().await;
     let layout = broker.layout().await?;
     let mut topics = Vec::new();
     // Version 0 has no null list, and asks for all topics with an empty one.

@@ -8,25 +8,28 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
+use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 use protocol::{Error, RecordsHeader};
 use records::{CheckedBatch, Compression};
 use service::pacing::Pacer;
 use service::topics::{TopicOp, TopicReply, Verb};
 use service::{Op, OpResult, Topics};
 
+use self::unacknowledged::{Sequence, Unacknowledged};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::own_logs::next_result;
 use crate::settings::Settings;
 use crate::wire::Call;
 
+mod unacknowledged;
+
 /// The first version whose clients can decompress Zstandard.
 const ZSTD_VERSION: i16 = 7;
-/// A connection reads no further produce request while it has this many unanswered ones.
-const REQUESTS_MAX: usize = 1_024;
-/// A connection closes if this many of its producers' partitions have a failed batch.
-const UNACKNOWLEDGED_MAX: usize = 65_536;
+/// A connection reads no further produce request while its unanswered ones take this much memory.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// The estimated memory of a request, a topic or a partition in a response, with an error message.
+const PART_BYTES: usize = 384;
 
 /// The unanswered produce requests of one connection.
 #[derive(Default)]
@@ -34,10 +37,10 @@ pub(crate) struct Pipeline {
     requests: VecDeque<Unanswered>,
     /// The number of requests that have left the queue.
     answered: usize,
+    /// The estimated memory of the unanswered requests, apart from their batches.
+    bytes: usize,
     appends: BTreeMap<u64, Append>,
-    /// The sequence number of the first unacknowledged batch of a producer and a log. If that batch is
-    /// lost, a log that does not know the producer must not accept the next one in its place.
-    unacknowledged: BTreeMap<(i64, Bytes), i32>,
+    unacknowledged: Unacknowledged,
     pacer: Pacer,
 }
 
@@ -48,6 +51,7 @@ struct Unanswered {
     response: ProduceResponse,
     /// The number of appends in flight, and 1 until all have been submitted.
     open: usize,
+    bytes: usize,
 }
 
 /// A batch in flight.
@@ -55,7 +59,7 @@ struct Append {
     /// The numbers of the request, the topic and the partition in which its result belongs.
     place: [usize; 3],
     log: Bytes,
-    producer: i64,
+    sequence: Sequence,
 }
 
 impl Pipeline {
@@ -64,7 +68,11 @@ impl Pipeline {
     }
 
     pub(crate) fn has_capacity(&self) -> bool {
-        self.requests.len() < REQUESTS_MAX
+        self.bytes < RESPONSE_BYTES_MAX
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Submits the batches of a request. Fails if the connection must close.
@@ -76,37 +84,42 @@ impl Pipeline {
     ) -> io::Result<()> {
         let (number, version) = (self.answered + self.requests.len(), call.version);
         let (has_acks, response) = (request.acks != 0, ProduceResponse::default());
-        self.requests.push_back(Unanswered { call, has_acks, response, open: 1 });
+        let topics = request.topic_data.iter();
+        let topics = topics.map(|it| it.name.len() + PART_BYTES * (1 + it.partition_data.len()));
+        let bytes = PART_BYTES + call.client_id.len() + topics.sum::<usize>();
+        self.bytes += bytes;
+        self.requests.push_back(Unanswered { call, has_acks, response, open: 1, bytes });
         let refusal = refusal(&request);
         for (topic_number, data) in request.topic_data.into_iter().enumerate() {
-            let topic = match &refusal {
-                None => client.topic(&data.name).await,
-                Some(refusal) => Err(refusal.clone()),
-            };
+            let topic = client.topic(&data.name).await;
             let partitions = data.partition_data.iter().map(|it| {
                 PartitionProduceResponse::default().with_index(it.index).with_base_offset(-1)
             });
             // A slice would keep the whole request in memory.
             let response = TopicProduceResponse::default()
-                .with_name(kafka_protocol::messages::TopicName(data.name.to_string().into()))
+                .with_name(TopicName(data.name.to_string().into()))
                 .with_partition_responses(partitions.collect());
             self.request(number).response.responses.push(response);
+            let name = data.name;
             for (partition_number, data) in data.partition_data.into_iter().enumerate() {
                 let (place, records) =
                     ([number, topic_number, partition_number], data.records.unwrap_or_default());
+                let header = RecordsHeader::read(&records);
+                let sequence = self.unacknowledged.insert((&name, data.index), header.as_ref())?;
                 let log = client.partition(&topic, data.index, [Verb::Write]).await;
                 let checked = log.and_then(|log| {
+                    refusal.clone().map_or(Ok(()), Err)?;
                     let settings = &topic.as_ref().map_err(Failure::clone)?.settings;
                     Ok((log, check(client, &records, settings, version)?))
                 });
                 // Decompressing takes a time that the size of the batch does not bound.
-                let is_plain = RecordsHeader::read(&records)
+                let is_plain = header
                     .is_some_and(|it| Compression::of(it.attributes) == Ok(Compression::None));
                 self.pacer.advance(if is_plain { records.len() } else { usize::MAX / 2 }).await;
                 match checked {
                     Ok((log, (batch, time_ms))) => {
                         self.partition(place).log_append_time_ms = time_ms;
-                        self.submit(client, place, log, batch).await?;
+                        self.submit(client, Append { place, log, sequence }, batch).await?;
                     }
                     Err(failure) => self.fail(place, &failure),
                 }
@@ -118,7 +131,7 @@ impl Pipeline {
 
     /// Records the result of the operation `id`, if that is an append.
     pub(crate) fn complete(&mut self, client: &Client, id: u64, result: Result<OpResult, Error>) {
-        let Some(Append { place, log, producer }) = self.appends.remove(&id) else { return };
+        let Some(Append { place, log, sequence }) = self.appends.remove(&id) else { return };
         self.request(place[0]).open -= 1;
         let offset = match result {
             Ok(OpResult::Topic(TopicReply::Produced(result))) => result.map_err(Failure::from),
@@ -131,7 +144,7 @@ impl Pipeline {
                 let response = self.partition(place);
                 (response.base_offset, response.log_start_offset) =
                     (offset.cast_signed(), start.cast_signed());
-                self.unacknowledged.remove(&(producer, log));
+                self.unacknowledged.remove(sequence);
             }
             Err(failure) => self.fail(place, &failure),
         }
@@ -141,7 +154,7 @@ impl Pipeline {
     /// response has failed, because only the end of the connection can tell its producer.
     pub(crate) fn respond(&mut self, out: &mut BytesMut) -> io::Result<()> {
         while let Some(request) = self.requests.pop_front_if(|request| request.open == 0) {
-            self.answered += 1;
+            (self.answered, self.bytes) = (self.answered + 1, self.bytes - request.bytes);
             let mut partitions =
                 request.response.responses.iter().flat_map(|it| &it.partition_responses);
             if request.has_acks {
@@ -158,26 +171,17 @@ impl Pipeline {
     async fn submit(
         &mut self,
         client: &mut Client,
-        place: [usize; 3],
-        log: Bytes,
+        append: Append,
         batch: CheckedBatch,
     ) -> io::Result<()> {
         while !client.handle.has_capacity() && !self.appends.is_empty() {
             let (id, result) = next_result(&mut client.handle).await.map_err(io::Error::other)?;
             self.complete(client, id, result);
         }
-        if self.unacknowledged.len() >= UNACKNOWLEDGED_MAX {
-            return Err(io::Error::other(
-                "too many producers of this connection have a failed batch",
-            ));
-        }
-        let RecordsHeader { producer, base_sequence, .. } = *batch.header();
-        let may_resume = producer >= 0
-            && *self.unacknowledged.entry((producer, log.clone())).or_insert(base_sequence)
-                == base_sequence;
-        let id = client.next_id();
-        self.appends.insert(id, Append { place, log: log.clone(), producer });
-        self.request(place[0]).open += 1;
+        let (id, log, may_resume) =
+            (client.next_id(), append.log.clone(), append.sequence.is_first);
+        self.request(append.place[0]).open += 1;
+        self.appends.insert(id, append);
         client.handle.submit_accepted(id, Op::Topic(TopicOp::Produce { log, batch, may_resume }));
         Ok(())
     }

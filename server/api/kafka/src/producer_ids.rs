@@ -19,7 +19,11 @@ pub(crate) async fn init_producer_id(
     request: &InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let response = InitProducerIdResponse::default();
-    let error = match request.transactional_id {
+    let is_half_set = (*request.producer_id == -1) != (request.producer_epoch == -1);
+    let error = match &request.transactional_id {
+        id if is_half_set || id.as_ref().is_some_and(|it| it.is_empty()) => {
+            ResponseError::InvalidRequest
+        }
         Some(_) => ResponseError::TransactionalIdAuthorizationFailed,
         None => match next_id(client).await {
             Ok(id) => return response.with_producer_id(ProducerId(id.cast_signed())),

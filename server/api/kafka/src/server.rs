@@ -6,10 +6,10 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use service::clients::closed;
-use service::incoming::{Incoming, Listener};
+use service::incoming::{Incoming, Listener, log_closed};
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
 use service::socket::limit_unsent_bytes;
-use service::{ClientCertificate, Service};
+use service::{Api, ClientCertificate, Service, Source};
 use tls::Arrival;
 
 use crate::broker::Broker;
@@ -76,8 +76,12 @@ impl Server {
         // Without this limit, a slow reader's progress would show only in steps of megabytes.
         limit_unsent_bytes(incoming.socket());
         let address = incoming.remote_address();
+        let source = Source { api: Api::Kafka, address: Some(address) };
         let Arrival::Taken(stream) = incoming.handshake().await? else {
-            return Err(io::Error::other("the Kafka port requires TLS"));
+            let reason = "the Kafka port requires TLS; set the client's security.protocol to SSL \
+                or SASL_SSL";
+            log_closed(source, reason);
+            return Ok(());
         };
         let certificate =
             stream.certificate().map(|it| ClientCertificate::parse(it).unwrap_or_default());
@@ -85,6 +89,13 @@ impl Server {
         slot.admit_before_login(EvictionClass::Nobody);
         slot.count_accepted();
         let peer = Peer { address, certificate, slot: Some(slot.handle().clone()) };
-        connection::serve(shared, stream, peer).await
+        let served = connection::serve(shared, stream, peer).await;
+        let has_left = |error: &io::Error| {
+            error.raw_os_error().is_some() || error.kind() == io::ErrorKind::UnexpectedEof
+        };
+        if let Some(error) = served.as_ref().err().filter(|error| !has_left(error)) {
+            log_closed(source, error);
+        }
+        served
     }
 }

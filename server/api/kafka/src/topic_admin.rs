@@ -14,7 +14,6 @@ mod describe_configs;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 
 use bytes::BytesMut;
 use kafka_protocol::ResponseError;
@@ -30,8 +29,7 @@ use self::delete_records::delete_records;
 use self::delete_topics::delete_topics;
 use self::describe_configs::describe_configs;
 use crate::broker::Broker;
-use crate::catalog::malformed;
-use crate::client::{Client, to_describe};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::settings::Environment;
 use crate::topic::Topic;
@@ -85,15 +83,6 @@ async fn begin(broker: &Broker) -> Result<Environment, Failure> {
 fn environment_of(topic: &Topic, port: &Environment) -> Environment {
     let retention = if topic.is_native_log() { LogRetention::default() } else { port.retention };
     Environment { retention, ..*port }
-}
-
-/// Like [`Client::topic`], but only a client that may see a topic learns that it is malformed.
-async fn visible_topic(client: &mut Client, name: &str) -> Result<Arc<Topic>, Failure> {
-    let topic = client.topic(name).await;
-    if topic.as_ref().is_err_and(|failure| *failure == malformed(name)) {
-        client.authorize(&to_describe(format!("{name}/0").as_bytes())).await?;
-    }
-    topic
 }
 
 /// Returns the first item with each key, in order. It comes with an error if the key is repeated.

@@ -4,6 +4,7 @@
 //! `kafka-protocol` crate, which would allocate for any count that fits into the frame. [`Limited`]
 //! therefore bounds the fields of a request.
 
+use std::fmt::{self, Display};
 use std::io;
 use std::ops::{Range, RangeInclusive};
 
@@ -87,7 +88,7 @@ impl Call {
             // A slice would keep the whole request in memory.
             call.client_id = client_id.to_string().into();
         } else if api != ApiKey::ApiVersions {
-            let message = format!("version {version} of Kafka's API {api:?} is not supported");
+            let message = format!("{call} is not supported");
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
         Ok((call, body))
@@ -98,8 +99,7 @@ impl Call {
     }
 
     pub(crate) fn decode<T: Decodable>(&self, mut body: Limited) -> io::Result<T> {
-        T::decode(&mut body, self.version)
-            .map_err(|error| malformed(format!("{:?} version {}: {error}", self.api, self.version)))
+        T::decode(&mut body, self.version).map_err(|error| malformed(format!("{self}: {error}")))
     }
 
     /// Appends the frame of the response to `out`.
@@ -118,8 +118,15 @@ impl Call {
         });
         encoded.map_err(|error| {
             out.truncate(start);
-            io::Error::other(format!("cannot encode the response to {:?}: {error}", self.api))
+            io::Error::other(format!("cannot encode the response to {self}: {error}"))
         })
+    }
+}
+
+impl Display for Call {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The variants have the names of Kafka's documentation.
+        write!(out, "version {} of Kafka's API {:?}", self.version, self.api)
     }
 }
 
@@ -146,7 +153,7 @@ pub(crate) fn peek_api(input: &[u8]) -> Option<i16> {
     input.get(LENGTH_BYTES..)?.try_get_i16().ok()
 }
 
-fn malformed(reason: impl std::fmt::Display) -> io::Error {
+fn malformed(reason: impl Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed Kafka request: {reason}"))
 }
 

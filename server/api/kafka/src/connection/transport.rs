@@ -26,7 +26,7 @@ pub(super) struct Transport<S> {
     is_unflushed: bool,
     /// The size of the large frame that is arriving, or 0.
     reserved: usize,
-    /// The size of the request that is being answered.
+    /// The memory of the unanswered requests.
     request_bytes: usize,
     /// Since when the node has waited for the client to continue a frame or to read a response.
     awaited_since: Option<Instant>,
@@ -60,7 +60,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transport<S> {
     }
 
     /// Removes a complete frame of `bytes` from the input, and returns it without its length. It stays
-    /// charged until the next call of [`Transport::release_request`].
+    /// charged until the next call of [`Transport::set_request_bytes`].
     pub(super) fn take_frame(&mut self, bytes: usize) -> Bytes {
         let mut frame = self.input.split_to(bytes).freeze();
         if std::mem::take(&mut self.reserved) > 0 {
@@ -71,8 +71,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transport<S> {
         frame
     }
 
-    pub(super) fn release_request(&mut self) {
-        self.request_bytes = 0;
+    /// Sets the memory that the unanswered requests take.
+    pub(super) fn set_request_bytes(&mut self, bytes: usize) {
+        self.request_bytes = bytes;
     }
 
     /// Writes some output, or reads some input while that is shorter than `wanted` bytes. If

@@ -77,7 +77,7 @@ fn description(group: &Group) -> (DescribedGroup, usize) {
             .with_client_id(member.client_id.clone())
             .with_client_host(member.client_host.clone())
             .with_member_metadata(metadata.cloned().unwrap_or_default())
-            .with_member_assignment(protocol.map_or_default(|_| member.assignment.clone()))
+            .with_member_assignment(member.assignment.clone())
     };
     let described = DescribedGroup::default()
         .with_group_state(members.state().name().into())

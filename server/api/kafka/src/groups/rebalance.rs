@@ -527,6 +527,9 @@ impl Rebalancer {
         if let Some(instance) = &session.member.instance {
             self.instances.remove(instance);
         }
+        if self.leader == *id {
+            self.leader = self.sessions.keys().next().cloned().unwrap_or_default();
+        }
     }
 
     /// Removes the members that match, and returns whether there were any.

@@ -49,7 +49,14 @@ impl Kind {
             Kind::Long(min) => integer(min, i64::MAX),
             Kind::Ratio => {
                 let ratio = text.parse().ok().filter(|it| (0.0..=1.0).contains(it));
-                (ratio.map(|it: f64| format!("{it:?}")), "a number from 0 to 1".to_owned())
+                (
+                    ratio.map(
+                        |it: f64| {
+                            if it.fract() == 0.0 { format!("{it:.1}") } else { it.to_string() }
+                        },
+                    ),
+                    "a number from 0 to 1".to_owned(),
+                )
             }
             Kind::List => {
                 let mut items: Vec<_> = items(text).collect();

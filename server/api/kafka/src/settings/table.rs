@@ -1,8 +1,6 @@
 //! The topic settings of Kafka 4, with their types, defaults and valid values.
 
-use std::ops::RangeInclusive;
-
-use protocol::{BATCH_OVERHEAD_BYTES, LogRetention};
+use protocol::LogRetention;
 
 use super::kind::Kind::{self, Boolean, Choice, Int, List, Long, Ratio};
 use super::{AHEAD_MS_MAX, BATCH_BYTES, RETENTION_BYTES, RETENTION_MS};
@@ -11,9 +9,6 @@ use crate::failure::Failure;
 const INT_MAX: i32 = i32::MAX;
 const NEVER: &str = "9223372036854775807";
 
-/// The values of `max.message.bytes` that are always accepted, because tools send 1 MiB or Kafka's
-/// default unasked. A node's default limit is only a few bytes lower.
-const KAFKA_BATCH_BYTES: RangeInclusive<usize> = (1 << 20) - BATCH_OVERHEAD_BYTES..=1_048_588;
 /// Kafka's default of `max.decompressed.message.bytes`.
 const KAFKA_RECORD_BYTES: i32 = INT_MAX - 8;
 
@@ -108,7 +103,7 @@ const TABLE: [(&str, &str, Kind, Rule); 37] = {
         ("compression.zstd.level", "compression.zstd.level", Int(-131_072, 22), Any("3")),
         ("local.retention.bytes", "log.local.retention.bytes", Long(-2), Any("-2")),
         ("local.retention.ms", "log.local.retention.ms", Long(-2), Any("-2")),
-        ("remote.copy.lag.bytes", "log.remote.copy.lag.bytes", Long(-1), Any("0")),
+        ("remote.copy.lag.bytes", "log.remote.copy.lag.bytes", Long(-1), Any("-1")),
         ("remote.copy.lag.ms", "log.remote.copy.lag.ms", Long(-1), Any("0")),
         ("remote.log.copy.disable", "", Boolean, Any("false")),
         ("remote.log.delete.on.disable", "", Boolean, Any("false")),
@@ -165,12 +160,6 @@ impl Definition {
         match self.rule {
             Rule::Only(only, reason) if value != only => {
                 Some(format!("{reason}, so the value must be `{only}`, not `{value}`"))
-            }
-            Rule::BatchBytes if number > bytes_max && !KAFKA_BATCH_BYTES.contains(&number) => {
-                Some(format!(
-                    "{value} exceeds the limit of {bytes_max} bytes; raise --value-bytes-max on \
-                     all nodes"
-                ))
             }
             Rule::RecordBytes if number != bytes_max && value != KAFKA_RECORD_BYTES.to_string() => {
                 Some(format!(

@@ -129,6 +129,7 @@ impl Alteration {
             return Err(invalid_request(format!("cannot change `{name}`: {problem}")));
         }
         match self.resource_type {
+            TOPIC if self.name.is_empty() => Err(invalid_request("the name of the topic is empty")),
             TOPIC => Ok(()),
             BROKER => Err(invalid_request(
                 "a broker's settings cannot be changed through Kafka's API; change the options of \
@@ -143,7 +144,10 @@ impl Alteration {
         let mut settings =
             if self.resets_others { Settings::default() } else { topic.settings.clone() };
         for edit in &self.edits {
-            let setting = Definition::of(&edit.name)?;
+            let setting = match Definition::of(&edit.name) {
+                Err(_) if edit.operation == DELETE => continue,
+                setting => setting?,
+            };
             if topic.is_native_log() && ![RETENTION_MS, RETENTION_BYTES].contains(&setting.name) {
                 return Err(invalid(format!(
                     "cannot change `{}`: `{}` is a native log, whose only settings are \

@@ -6,7 +6,6 @@ use kafka_protocol::ResponseError;
 use protocol::{LogAction, LogRetention};
 use service::topics::{Permission, Verb};
 
-use super::visible_topic;
 use crate::catalog::{Written, malformed};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -35,7 +34,7 @@ pub(super) async fn update(
     let catalog = &broker.catalog;
     for _ in 0..ATTEMPTS_MAX {
         let position = catalog.position(name);
-        let old = visible_topic(client, name).await?;
+        let old = client.topic(name).await?;
         authorize(client, &old).await?;
         let Update { topic, action } = plan(&old, catalog.retention(&old).await?)?;
         catalog.check_size(&topic)?;
@@ -63,7 +62,7 @@ pub(super) async fn delete(client: &mut Client, name: &str) -> Result<(), Failur
     let catalog = &broker.catalog;
     for _ in 0..ATTEMPTS_MAX {
         let position = catalog.position(name);
-        let topic = match visible_topic(client, name).await {
+        let topic = match client.topic(name).await {
             Err(failure) if failure == malformed(name) => Arc::new(catalog.salvage(name)),
             result => result?,
         };

@@ -5,12 +5,13 @@ use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 use protocol::{LogAction, LogRetention};
+use service::topics::Refusal;
 
 use super::change::{Update, update};
 use super::{begin, distinct, manual_assignment, outcome};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::topic::Topic;
+use crate::topic::{Topic, check_name};
 
 pub(super) async fn create_partitions(
     client: &mut Client,
@@ -20,6 +21,7 @@ pub(super) async fn create_partitions(
     for (wanted, unique) in distinct(request.topics, |it| it.name.clone()) {
         let plan = |topic: &Topic, retention| plan(&wanted, topic, retention);
         let (code, message) = outcome(match unique.and(current.clone()) {
+            Ok(_) if check_name(&wanted.name).is_err() => Err(Refusal::NoLog.into()),
             Ok(_) => update(client, &wanted.name, request.validate_only, plan).await,
             Err(failure) => Err(failure),
         });

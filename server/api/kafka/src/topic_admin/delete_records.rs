@@ -14,7 +14,6 @@ use records::RecordsError;
 use service::topics::{Fetch, PartitionPage, PartitionRead, Refusal, TopicOp, TopicReply, Verb};
 use service::{Api, Op, OpResult, Service};
 
-use super::visible_topic;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::own_logs;
@@ -32,7 +31,7 @@ pub(super) async fn delete_records(
     let mut topics = Vec::new();
     for wanted in request.topics {
         let topic = match current.clone() {
-            Ok(()) => visible_topic(client, &wanted.name).await,
+            Ok(()) => client.topic(&wanted.name).await,
             Err(failure) => Err(failure),
         };
         let mut trims = Vec::new();

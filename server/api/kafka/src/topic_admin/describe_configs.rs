@@ -9,10 +9,7 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use protocol::LogRetention;
 
-use super::{
-    BROKER, TOPIC, begin, environment_of, invalid_request, outcome, unsupported_resource,
-    visible_topic,
-};
+use super::{BROKER, TOPIC, begin, environment_of, invalid_request, outcome, unsupported_resource};
 use crate::broker::Broker;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -80,7 +77,7 @@ async fn describe_topic(
     name: &str,
     environment: &Environment,
 ) -> Result<Vec<Entry>, Failure> {
-    let topic = visible_topic(client, name).await?;
+    let topic = client.topic(name).await?;
     let (environment, mut settings) =
         (&environment_of(&topic, environment), topic.settings.clone());
     settings.adopt_retention(client.broker.catalog.retention(&topic).await?, environment.retention);

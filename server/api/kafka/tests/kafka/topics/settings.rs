@@ -73,7 +73,6 @@ fn unsupported_value_is_refused_by_name() {
             ("compression.type", "zstd", "must be `producer`"),
             ("leader.replication.throttled.replicas", "*", "throttled"),
             ("max.decompressed.message.bytes", "1000", "1048560"),
-            ("max.message.bytes", "1048589", "--value-bytes-max"),
             ("message.format.version", "3.0", "unknown"),
             ("message.timestamp.type", "createtime", "one of CreateTime, LogAppendTime"),
             ("min.cleanable.dirty.ratio", "NaN", "from 0 to 1"),
@@ -225,9 +224,8 @@ fn batch_limit_is_reported_as_it_is_enforced() {
                 (&mut brokers.client(), "max.message.bytes", "x".repeat(200));
             create(client, "t", 1, &[(name, "200")]).await;
             assert_eq!(send(client, "t", &[&value]).await, Err(TOO_LARGE));
-            assert_refused(set(client, "t", name, "65521").await, INVALID_CONFIG, "65520 bytes");
-            for usual in ["1048576", "1048588"] {
-                assert_eq!(set(client, "t", name, usual).await.0, OK);
+            for higher in ["65521", "10485760"] {
+                assert_eq!(set(client, "t", name, higher).await.0, OK);
                 assert_eq!(own_settings(client, "t").await, ["max.message.bytes=65520"]);
             }
             assert_eq!(send(client, "t", &[&value]).await, Ok(0));
