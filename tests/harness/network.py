@@ -14,7 +14,7 @@ from pathlib import Path
 from harness.processes import WORK, run
 
 # A group of servers, or `holdfast dev`, uses this many ports from its base port.
-PORT_SPAN = 50
+PORT_SPAN = 60
 # Below the ephemeral range, so that no outgoing connection takes the port of a server that is restarting.
 _BASE_PORTS = range(20_000, 32_000, PORT_SPAN)
 _CANDIDATES = itertools.cycle(random.sample(_BASE_PORTS, len(_BASE_PORTS)))

@@ -25,6 +25,7 @@ class Port(IntEnum):
     METRICS = 20
     ETCD = 30
     ZOOKEEPER = 40
+    KAFKA = 50
 
 
 class Servers(ABC):

@@ -3,20 +3,21 @@
 import itertools
 import json
 import subprocess
-import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from harness.checks import Failure, print_logs, wait_until
-from harness.network import free_base_port
 from harness.processes import Process, run
+from harness.servers import Port, Servers
 from interop import java_tools
 from interop.programs import HERE
 
 LOAD = HERE / "kafka/load"
 NODES = range(3)
+# `java_tools.JAVA` would turn off the optimizing compiler.
+JAVA = ["java", "-Xmx1g", "-cp"]
 CLUSTER_ID = "aG9sZGZhc3QtYmVzaWRlAA"
 
 
@@ -27,7 +28,7 @@ def download() -> str:
 
 
 class Kafka:
-    """Running brokers and their load generator. KafkaLoad.java describes the commands."""
+    """The load generator of running brokers. KafkaLoad.java describes the commands."""
 
     def __init__(self, directory: Path, brokers: list[Process], load: Process) -> None:
         self.directory, self.processes, self._load = directory, [*brokers, load], load
@@ -55,9 +56,9 @@ def write_settings(directory: Path, node: int, port: int) -> Path:
         "process.roles": "broker,controller",
         "node.id": node,
         "log.dirs": directory / str(node),
-        "listeners": f"PLAINTEXT://127.0.0.1:{port + node},CONTROLLER://127.0.0.1:{port + 10 + node}",
+        "listeners": f"PLAINTEXT://127.0.0.1:{port + node},CONTROLLER://127.0.0.1:{port - 10 + node}",
         "controller.listener.names": "CONTROLLER",
-        "controller.quorum.voters": ",".join(f"{voter}@127.0.0.1:{port + 10 + voter}" for voter in NODES),
+        "controller.quorum.voters": ",".join(f"{voter}@127.0.0.1:{port - 10 + voter}" for voter in NODES),
         # The files of a deleted topic go at once, and not during a later measurement.
         "log.initial.task.delay.ms": 100,
         "log.segment.delete.delay.ms": 100,
@@ -67,23 +68,48 @@ def write_settings(directory: Path, node: int, port: int) -> Path:
     return path
 
 
+class Brokers(Servers):
+    """Three brokers with formatted directories, which have not started yet."""
+
+    def __init__(self, class_path: str, parent: Path) -> None:
+        super().__init__("kafka", len(NODES), parent=parent)
+        self._class_path = class_path
+        self._settings = [write_settings(self.directory, node, self.base_port + Port.KAFKA) for node in NODES]
+        for settings in self._settings:
+            run(*java_tools.JAVA, "-cp", class_path, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", settings)
+
+    def command(self, node: int) -> list[str]:
+        return [*JAVA, self._class_path, "kafka.Kafka", str(self._settings[node - 1])]
+
+    def find_leader(self) -> int | None:
+        raise NotImplementedError("each partition has its own leader")
+
+
+@contextmanager
+def started(servers: Servers) -> Iterator[Servers]:
+    """Starts all nodes without waiting for them, and destroys them after the block."""
+    try:
+        servers.start()
+        yield servers
+    finally:
+        servers.destroy()
+
+
+@contextmanager
+def loading(class_path: str, servers: Servers, message_bytes: int) -> Iterator[Kafka]:
+    """Runs a load generator for Kafka's brokers, or for the Kafka port of holdfast's nodes."""
+    command = [*JAVA, class_path, str(LOAD / "KafkaLoad.java"), ",".join(servers.addresses(Port.KAFKA)), str(message_bytes)]
+    load = Process("kafka-load", *command, directory=servers.directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    try:
+        yield Kafka(servers.directory, list(servers.processes.values()), load)
+    except Exception:
+        print_logs(servers.directory.glob("*.log"))
+        raise
+    finally:
+        load.kill()
+
+
 @contextmanager
 def running(class_path: str, parent: Path, message_bytes: int) -> Iterator[Kafka]:
-    # `java_tools.JAVA` would turn off the optimizing compiler.
-    java, port = ["java", "-Xmx1g", "-cp", class_path], free_base_port()
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafka-", dir=parent)))
-        brokers = []
-        for node in NODES:
-            settings = write_settings(directory, node, port)
-            run(*java_tools.JAVA, "-cp", class_path, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", settings)
-            brokers.append(Process(f"kafka-{node}", *java, "kafka.Kafka", settings, directory=directory))
-            stack.callback(brokers[-1].kill)
-        command = [*java, str(LOAD / "KafkaLoad.java"), f"127.0.0.1:{port + NODES[-1]}", str(message_bytes)]
-        load = Process("kafka-load", *command, directory=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        stack.callback(load.kill)
-        try:
-            yield Kafka(directory, brokers, load)
-        except Exception:
-            print_logs(directory.glob("*.log"))
-            raise
+    with started(Brokers(class_path, parent)) as brokers, loading(class_path, brokers, message_bytes) as kafka:
+        yield kafka

@@ -24,7 +24,7 @@ class Sizes:
     """The targets hold for the defaults. Each field is a command-line option."""
 
     warm_up_messages: int = size(10_000_000, "kafka: messages that warm Kafka up")
-    round_messages: int = size(1_000_000, "kafka: messages of each producer in each round; single-messages: half as many")
+    round_messages: int = size(1_000_000, "kafka, kafka-port: messages of each producer in each round; single-messages: half as many")
     tail_messages: int = size(3_000, "kafka: measured messages of each latency round")
     billion_messages: int = size(1_000_000_000, "billion: messages")
     restart_keys: int = size(1_000_000, "billion: keys of the node to compare with")

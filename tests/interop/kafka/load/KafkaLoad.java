@@ -8,11 +8,13 @@ import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.IntConsumer;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.producer.Callback;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
@@ -30,10 +32,16 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * read TOPIC MESSAGES
  * tail TOPIC MESSAGES WARM_UP RATE
  * delete TOPIC
+ * partition TOPIC SYNC PARTITIONS
+ * spread TOPIC MESSAGES BATCH_BYTES PARTITIONS
+ * leader TOPIC
+ * pause TOPIC SECONDS
+ * first ADDRESS
  * </pre>
  *
  * <p>A topic has one partition with three replicas. Its first message only opens the producer's
- * connection, and is not measured. Every later message starts with its number.
+ * connection, and is not measured. Every later message starts with its number. The last five
+ * commands compare two servers of Kafka's protocol, and their messages have no numbers.
  */
 public final class KafkaLoad {
   private static final long TIMEOUT_S = 240;
@@ -55,7 +63,12 @@ public final class KafkaLoad {
         String topic = in.next();
         IO.println(
             switch (command) {
-              case "create" -> create(admin, topic, in.nextBoolean());
+              case "create" -> create(admin, topic, in.nextBoolean(), 1);
+              case "partition" -> create(admin, topic, in.nextBoolean(), in.nextInt());
+              case "spread" -> load.spread(topic, in.nextInt(), in.nextInt(), in.nextInt());
+              case "leader" -> leader(admin, topic);
+              case "pause" -> load.pause(topic, in.nextInt());
+              case "first" -> new KafkaLoad(topic, load.messageBytes).first();
               case "produce" -> load.produce(topic, in.nextInt(), in.nextInt());
               case "read" -> load.read(topic, in.nextInt());
               case "tail" -> load.tail(topic, in.nextInt(), in.nextInt(), in.nextInt());
@@ -66,10 +79,12 @@ public final class KafkaLoad {
     }
   }
 
-  private static String create(Admin admin, String topic, boolean sync) throws Exception {
+  private static String create(Admin admin, String topic, boolean sync, int partitions)
+      throws Exception {
     String flushMessages = Long.toString(sync ? 1 : Long.MAX_VALUE);
     var settings = Map.of("min.insync.replicas", "2", "flush.messages", flushMessages);
-    admin.createTopics(List.of(new NewTopic(topic, 1, (short) 3).configs(settings))).all().get();
+    var created = new NewTopic(topic, partitions, (short) 3).configs(settings);
+    admin.createTopics(List.of(created)).all().get();
     return "{}";
   }
 
@@ -95,6 +110,55 @@ public final class KafkaLoad {
       require(last.get().offset() == messages, "the topic lacks messages");
       return throughput(messages, start);
     }
+  }
+
+  /** Sends the messages to the partitions in turn, as a producer with many keys does. */
+  private String spread(String topic, int messages, int batchBytes, int partitions)
+      throws Exception {
+    try (var producer = producer("batch.size", batchBytes)) {
+      var value = new byte[messageBytes];
+      var failure = new AtomicReference<Exception>();
+      Callback callback = (_, error) -> failure.compareAndSet(null, error);
+      for (int partition = 0; partition < partitions; partition++) {
+        producer.send(new ProducerRecord<>(topic, partition, null, value), callback);
+      }
+      producer.flush();
+      long start = System.nanoTime();
+      for (int number = 0; number < messages; number++) {
+        producer.send(new ProducerRecord<>(topic, number % partitions, null, value), callback);
+      }
+      producer.flush();
+      require(failure.get() == null, "a message has failed: " + failure.get());
+      return throughput(messages, start);
+    }
+  }
+
+  private static String leader(Admin admin, String topic) throws Exception {
+    var description = admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
+    return "{\"port\": " + description.partitions().getFirst().leader().port() + "}";
+  }
+
+  /** Sends one message at a time for some seconds, and reports the longest wait. */
+  private String pause(String topic, int seconds) throws Exception {
+    try (var producer = producer("linger.ms", 0)) {
+      var record = new ProducerRecord<byte[], byte[]>(topic, 0, null, new byte[messageBytes]);
+      producer.send(record).get();
+      long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(seconds);
+      long longest = 0;
+      for (long sent = System.nanoTime(); sent - end < 0; sent = System.nanoTime()) {
+        producer.send(record).get();
+        longest = Math.max(longest, System.nanoTime() - sent);
+      }
+      return String.format(Locale.ROOT, "{\"pause_s\": %f}", longest / 1e9);
+    }
+  }
+
+  /** Waits until a cluster that is starting has created a topic and acknowledged a message. */
+  private String first() throws Exception {
+    try (var producer = producer("reconnect.backoff.max.ms", 50)) {
+      producer.send(new ProducerRecord<>("first", new byte[messageBytes])).get();
+    }
+    return "{}";
   }
 
   private String read(String topic, int messages) {
