@@ -4,14 +4,15 @@ import os
 import re
 import shutil
 import socket
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
 from harness.cluster import serve_arguments
-from harness.processes import Process, run
+from harness.processes import Process
 from harness.servers import Port, Servers
 
+from interop import isolation
 from interop.java_tools import JAVA
 
 IS_HOLDFAST = bool(shutil.which("holdfast"))
@@ -62,22 +63,12 @@ class Ensemble(Servers):
         """The connection string of clients."""
         return ",".join(self.addresses(Port.ZOOKEEPER))
 
-    def user_id(self, node: int) -> int:
-        """Each member has its own user ID, by which `isolated` recognizes its packets."""
-        return self.port(node, Port.PEER)
-
     def command(self, node: int) -> list[str]:
-        # The capability preserves the member's access to files.
-        user = [
-            f"--reuid={self.user_id(node)}",
-            "--securebits=+no_setuid_fixup",
-            "--inh-caps=+dac_override",
-            "--ambient-caps=+dac_override",
-        ]
+        launcher = isolation.launcher(self, node)
         if self.is_holdfast:
-            return ["setpriv", *user, "holdfast", *serve_arguments(self, node, [Port.ZOOKEEPER]), *self.holdfast_flags]
+            return [*launcher, "holdfast", *serve_arguments(self, node, [Port.ZOOKEEPER]), *self.holdfast_flags]
         main = ["-cp", os.environ["ZOOKEEPER_JARS"], "org.apache.zookeeper.server.quorum.QuorumPeerMain"]
-        return ["setpriv", *user, *JAVA, "-Xmx512m", *ZOOKEEPER_PROPERTIES, *main, str(self.configure_zookeeper(node))]
+        return [*launcher, *JAVA, "-Xmx512m", *ZOOKEEPER_PROPERTIES, *main, str(self.configure_zookeeper(node))]
 
     def configure_zookeeper(self, node: int) -> Path:
         data = self.data(node)
@@ -110,26 +101,8 @@ class Ensemble(Servers):
         leaders = [node for node, mode in modes.items() if mode in ("leader", "standalone")]
         return leaders[0] if all(modes.values()) and len(leaders) == 1 else None
 
-    @contextmanager
-    def isolated(self, node: int) -> Iterator[None]:
-        """Drops all packets between a member and its peers. Clients still reach the member."""
-        pairs = [pair for other in self.nodes if other != node for pair in ((node, other), (other, node))]
-        kinds = [Port.PEER] if self.is_holdfast else [Port.PEER, ELECTION]
-        flows = [(self.user_id(source), self.port(target, kind)) for source, target in pairs for kind in kinds]
-        rules = [["uidrange", f"{user}-{user}", "dport", str(port)] for user, port in flows]
-        # A reply does not show to which user it goes, so the rules also name the other end of each established connection.
-        listing = run("ss", "--no-header", "--tcp", "--numeric", "--extended", "state", "established")
-        for user, port in flows:
-            rules += [["sport", str(port), "dport", end] for end in re.findall(rf":(\d+) +\S+:{port} .*\buid:{user}\b", listing)]
-        if "0:" in run("ip", "rule", "show", "pref", "0"):
-            # The rule that delivers loopback packets must follow ours.
-            run("ip", "rule", "add", "pref", "2", "lookup", "local")
-            run("ip", "rule", "del", "pref", "0")
-        for rule in rules:
-            run("ip", "rule", "add", "pref", "1", *rule, "blackhole")
-        yield
-        for rule in rules:
-            run("ip", "rule", "del", "pref", "1", *rule, "blackhole")
+    def isolated(self, node: int) -> AbstractContextManager[None]:
+        return isolation.isolated(self, node, [Port.PEER] if self.is_holdfast else [Port.PEER, ELECTION])
 
     def start_import(self, source: Ensemble, *flags: str) -> Process:
         """Starts a live import from `source`, which SIGUSR1 completes."""
