@@ -42,6 +42,7 @@ class Options:
     seed: int
     requests: int
     runs: int
+    faults: int
     cases: int
     minutes: float
     scale: float
@@ -101,9 +102,9 @@ class Results:
         return "; ".join(parts)
 
 
-def script(module: str, *arguments: str | Path, python: str | Path = sys.executable) -> list[str | Path]:
-    """The command that runs a module of this package."""
-    path = f"{ROOT}/tests:{ROOT}/clients/python"
+def script(module: str, *arguments: str | Path, python: str | Path = sys.executable, packages: Sequence[Path] = ()) -> list[str | Path]:
+    """The command that runs a module of this package. `packages` are further directories for the module path."""
+    path = ":".join(map(str, [ROOT / "tests", ROOT / "clients/python", *packages]))
     return ["env", f"PYTHONPATH={path}", python, "-u", "-m", f"interop.{module}", *arguments]
 
 

@@ -1,0 +1,1 @@
+"""Kafka's clients against the Kafka port."""

@@ -1,0 +1,104 @@
+"""The clients that are separate programs, behind one interface. `$KAFKA_CLIENT` is the path or the class path of the job's client."""
+
+import json
+import os
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from harness.processes import Argument, run
+
+from interop.java_tools import JAVA
+
+CODECS: Sequence[str] = ("none", "gzip", "snappy", "lz4", "zstd")
+TOPIC, GROUP = "orders", "billing"
+# The limit for one step of a client.
+TIMEOUT_S = 90
+
+
+class Message(NamedTuple):
+    key: str
+    value: str
+    headers: tuple[tuple[str, str], ...]
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> Message:
+        return cls(fields["key"], fields["value"], tuple((name, value) for name, value in fields["headers"]))
+
+
+class Client(Protocol):
+    codecs: Sequence[str]
+
+    def produce(self, topic: str, codec: str, messages: Sequence[Message]) -> None:
+        """Returns once all messages are acknowledged. They all have the same headers."""
+
+    def consume(self, topic: str, group: str, count: int) -> list[Message]:
+        """Joins the group, reads `count` messages from its offsets or from the start, commits, and leaves."""
+
+
+class Java:
+    """The Java client, through Kafka's command-line tools."""
+
+    codecs = CODECS
+
+    def __init__(self, bootstrap: str, settings: Mapping[str, object] | None = None) -> None:
+        self.bootstrap = bootstrap
+        with tempfile.NamedTemporaryFile("w", suffix=".properties", delete=False) as file:
+            file.writelines(f"{name}={value}\n" for name, value in (settings or {}).items())
+        self.settings_file = file.name
+
+    def command(self, tool: str, *arguments: str, log_level: str = "warn") -> list[str]:
+        java = [*JAVA, "-Xmx256m", f"-Dorg.slf4j.simpleLogger.defaultLogLevel={log_level}", "-Dorg.slf4j.simpleLogger.showDateTime=true"]
+        connection = ["--bootstrap-server", self.bootstrap, "--command-config", self.settings_file]
+        return [*java, "-cp", os.environ["KAFKA_CLIENT"], f"org.apache.kafka.tools.{tool}", *connection, *arguments]
+
+    def run(self, tool: str, *arguments: str, stdin: str = "") -> str:
+        return run(*self.command(tool, *arguments), stdin=stdin, timeout_s=TIMEOUT_S)
+
+    def produce(self, topic: str, codec: str, messages: Sequence[Message]) -> None:
+        lines = "".join(f"{','.join(map(':'.join, headers))}\t{key}\t{value}\n" for key, value, headers in messages)
+        parsing = [f"--reader-property=parse.{field}=true" for field in ("key", "headers")]
+        self.run("ConsoleProducer", f"--topic={topic}", f"--compression-codec={codec}", *parsing, stdin=lines)
+
+    def consume(self, topic: str, group: str, count: int) -> list[Message]:
+        printing = [f"--formatter-property=print.{field}=true" for field in ("key", "headers")]
+        selection = [f"--topic={topic}", f"--group={group}", "--from-beginning", f"--max-messages={count}"]
+        rows = [line.split("\t") for line in self.run("consumer.ConsoleConsumer", *selection, *printing).splitlines()]
+        return [Message(key, value, tuple(it.partition(":")[::2] for it in headers.split(","))) for headers, key, value in rows]
+
+
+class Kcat:
+    """kcat, with Debian's older librdkafka."""
+
+    codecs = CODECS
+
+    def __init__(self, bootstrap: str) -> None:
+        prefix = Path(os.environ["KAFKA_CLIENT"])
+        libraries = ":".join(map(str, prefix.glob("usr/lib/*-linux-gnu")))
+        self.command: list[Argument] = ["env", f"LD_LIBRARY_PATH={libraries}", prefix / "usr/bin/kcat", "-b", bootstrap]
+
+    def produce(self, topic: str, codec: str, messages: Sequence[Message]) -> None:
+        headers = [f"-H{name}={value}" for name, value in messages[0].headers]
+        lines = "".join(f"{message.key}\t{message.value}\n" for message in messages)
+        run(*self.command, "-P", "-t", topic, "-z", codec, "-K\t", *headers, stdin=lines, timeout_s=TIMEOUT_S)
+
+    def consume(self, topic: str, group: str, count: int) -> list[Message]:
+        output = run(*self.command, "-G", group, "-J", f"-c{count}", "-Xauto.offset.reset=earliest", topic, timeout_s=TIMEOUT_S)
+        records = map(json.loads, output.splitlines())
+        return [Message(it["key"], it["payload"], tuple(zip(it["headers"][::2], it["headers"][1::2], strict=True))) for it in records]
+
+
+class Driver:
+    """A library behind our own program: sarama/main.go or kafkajs/client.js."""
+
+    def __init__(self, bootstrap: str, codecs: Sequence[str], *interpreter: str) -> None:
+        self.command, self.codecs = [*interpreter, os.environ["KAFKA_CLIENT"], bootstrap], codecs
+
+    def produce(self, topic: str, codec: str, messages: Sequence[Message]) -> None:
+        lines = "".join(f"{json.dumps(message._asdict())}\n" for message in messages)
+        run(*self.command, topic, "produce", codec, stdin=lines, timeout_s=TIMEOUT_S)
+
+    def consume(self, topic: str, group: str, count: int) -> list[Message]:
+        output = run(*self.command, topic, "consume", group, str(count), timeout_s=TIMEOUT_S)
+        return [Message.from_json(json.loads(line)) for line in output.splitlines()]

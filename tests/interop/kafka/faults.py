@@ -1,0 +1,157 @@
+"""Kafka's verifiable producer and consumers run through kills, pauses and partitions. history.py has the rules that must hold.
+
+usage: faults.py SEED FAULTS
+"""
+
+import itertools
+import random
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+
+from harness.checks import Failure, check, passed, require, wait_until
+from harness.processes import paused
+
+from interop.isolation import isolated
+from interop.kafka.brokers import Brokers
+from interop.kafka.clients import GROUP, TIMEOUT_S, TOPIC
+from interop.kafka.history import Commit, History, Record
+from interop.kafka.librdkafka import Admin
+from interop.kafka.verifiable import SESSION_TIMEOUT_S, Member, Producer
+
+EXPIRING = "expiring"
+RETENTION_MS = 15_000
+
+
+def now_ms() -> int:
+    return time.time_ns() // 10**6
+
+
+class Run:
+    def __init__(self, seed: int) -> None:
+        self.random, self.brokers = random.Random(seed), Brokers()
+        self.brokers.launch()
+        self.admin = Admin(self.brokers.bootstrap, {"socket.timeout.ms": 2000, "reconnect.backoff.max.ms": 300, "log_level": 0})
+        self.admin.create(TOPIC)
+        self.admin.create(EXPIRING, {"retention.ms": RETENTION_MS})
+        self.producers = {topic: Producer(self.brokers.bootstrap, topic) for topic in (TOPIC, EXPIRING)}
+        self.killed_members: list[Member] = []
+        self.names = (f"member-{number}" for number in itertools.count(1))
+        self.members = [self.start_member(), self.start_member()]
+        self.fetched: list[Commit] = []
+
+    def start_member(self) -> Member:
+        return Member(self.brokers.bootstrap, TOPIC, GROUP, next(self.names))
+
+    def inject(self, count: int) -> None:
+        """Every kind of fault occurs once per round. Within a round the group need not recover, so faults also hit its rebalances."""
+        faults = list(self.faults().items())
+        for begun in range(0, count, len(faults)):
+            self.wait_for_progress(self.members)
+            for name, fault in self.random.sample(faults, min(len(faults), count - begun)):
+                fault()
+                self.wait_for_progress(self.producers.values())
+                passed(name)
+        self.wait_for_progress(self.members)
+
+    def faults(self) -> dict[str, Callable[[], None]]:
+        brokers, leader = self.brokers, self.brokers.leader
+
+        def follower() -> int:
+            return self.random.choice(sorted(set(brokers.nodes) - {leader()}))
+
+        def lasting(low_s: float, high_s: float, fault: AbstractContextManager[None]) -> None:
+            with fault:
+                time.sleep(self.random.uniform(low_s, high_s))
+
+        return {
+            "kill-leader": lambda: lasting(0, 1.5, brokers.killed(leader())),
+            "kill-follower": lambda: lasting(0, 1, brokers.killed(follower())),
+            "kill-all-nodes": lambda: lasting(0, 0.5, brokers.killed(*brokers.nodes)),
+            "pause-leader": lambda: lasting(0.5, 3.5, paused(brokers.processes[leader()])),
+            "pause-follower": lambda: lasting(0.5, 1.5, paused(brokers.processes[follower()])),
+            "isolate-leader": lambda: lasting(0.5, 3.5, isolated(brokers, leader())),
+            "isolate-follower": lambda: lasting(0.5, 1.5, isolated(brokers, follower())),
+            "kill-member": self.replace_member,
+            # About half of these pauses end the member's session, so that it commits as a zombie.
+            "pause-member": lambda: lasting(SESSION_TIMEOUT_S - 2, SESSION_TIMEOUT_S + 2, paused(self.random.choice(self.members).process)),
+        }
+
+    def replace_member(self) -> None:
+        member = self.members.pop(self.random.randrange(len(self.members)))
+        member.process.require_running()
+        member.process.kill()
+        self.killed_members.append(member)
+        self.members.append(self.start_member())
+
+    def wait_for_progress(self, tools: Iterable[Producer | Member]) -> None:
+        since_ms = now_ms()
+        for tool in tools:
+            wait_until(f"{tool.process.name} makes progress", partial(tool.has_progressed, since_ms), TIMEOUT_S)
+        self.brokers.require_running()
+
+    @contextmanager
+    def fetching_offsets(self) -> Iterator[None]:
+        """Observes the group's offsets, because the members fetch them only after a rebalance."""
+        finished = threading.Event()
+
+        def observe() -> None:
+            while not finished.wait(0.05):
+                begun_ms = now_ms()
+                with suppress(Failure):
+                    offsets = self.admin.committed(TOPIC, timeout_s=2)
+                    self.fetched += [Commit(partition, offset, begun_ms, now_ms(), "fetched") for partition, offset in enumerate(offsets)]
+
+        with ThreadPoolExecutor(1) as pool:
+            observer = pool.submit(observe)
+            try:
+                yield
+            finally:
+                finished.set()
+            observer.result()
+
+    def finish(self) -> None:
+        wait_until("retention trims every partition", lambda: all(self.admin.start_offsets(EXPIRING)), TIMEOUT_S)
+        self.admin.retain_forever(EXPIRING)
+        self.wait_for_progress(self.producers.values())
+        for producer in self.producers.values():
+            producer.stop()
+        ends = self.admin.end_offsets(TOPIC)
+        wait_until("the group commits every message", lambda: self.admin.committed(TOPIC) == ends, TIMEOUT_S)
+        for member in self.members:
+            member.stop()
+
+    def history(self, topic: str) -> History:
+        starts = self.admin.start_offsets(topic)
+        stored = [Record(partition, offset, int(value)) for partition, offset, value in self.admin.values(topic, starts)]
+        history = History(stored, starts, self.producers[topic].acknowledged(), has_retention=topic == EXPIRING)
+        if topic == TOPIC:
+            members = [*self.killed_members, *self.members]
+            history.readings = [reading for member in members for reading in member.readings()]
+            history.commits = [*self.fetched, *(commit for member in members for commit in member.commits())]
+        return history
+
+
+def main() -> None:
+    seed, count = map(int, sys.argv[1:])
+    with check("clients-recover-from-every-fault"):
+        run = Run(seed)
+        with run.fetching_offsets():
+            run.inject(count)
+        run.finish()
+    for topic in run.producers:
+        with check(f"history-of-{topic}"):
+            history = run.history(topic)
+            require(history.stored and history.acknowledged and run.fetched, "the history is empty")
+            violations = list(history.violations())
+            require(not violations, f"{len(violations)} violations: {violations[:5]}")
+            group = f", {len(history.commits)} observed offsets" if history.commits else ""
+            print(f"result: {topic}: {len(history.acknowledged)} acknowledged, {len(history.stored)} stored{group}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,109 @@
+"""librdkafka, through confluent-kafka. It is a client under test, and the observer of the other clients' topics and groups."""
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition, admin  # type: ignore[import-not-found]
+from harness.checks import Failure, require, wait_until
+
+from interop.kafka.clients import CODECS, GROUP, TIMEOUT_S, Message
+
+PARTITIONS = range(3)
+type Settings = Mapping[str, object]
+
+
+def result(futures: Mapping[object, Any]) -> list[Any]:
+    """The results of an administrative call."""
+    try:
+        return [future.result(TIMEOUT_S) for future in futures.values()]
+    except KafkaException as error:
+        raise Failure(str(error)) from error
+
+
+def poll(consumer: Any, count: int) -> list[Any]:
+    """The next `count` records."""
+    records: list[Any] = []
+    deadline = time.monotonic() + TIMEOUT_S
+    while len(records) < count:
+        require(time.monotonic() < deadline, f"librdkafka received only {len(records)} of {count} messages")
+        for record in consumer.consume(count - len(records), 0.2):
+            require(not record.error(), f"librdkafka cannot consume: {record.error()}")
+            records.append(record)
+    return records
+
+
+class Librdkafka:
+    codecs = CODECS
+
+    def __init__(self, bootstrap: str, settings: Settings | None = None) -> None:
+        self.settings = {"bootstrap.servers": bootstrap, **(settings or {})}
+
+    def produce(self, topic: str, codec: str, messages: Sequence[Message]) -> None:
+        outcomes: list[str] = []
+        options = {"enable.idempotence": True, "compression.type": codec, "message.timeout.ms": TIMEOUT_S * 1000}
+        producer = Producer(self.settings | options, on_delivery=lambda error, _: outcomes.append(str(error or "stored")))
+        for message in messages:
+            producer.produce(topic, message.value, message.key, headers=list(message.headers))
+        producer.flush()
+        require(outcomes == ["stored"] * len(messages), f"librdkafka cannot produce: {set(outcomes)}")
+
+    def consume(self, topic: str, group: str, count: int) -> list[Message]:
+        with closing(Consumer(self.settings | {"group.id": group, "auto.offset.reset": "earliest"})) as consumer:
+            consumer.subscribe([topic])
+            records = poll(consumer, count)
+        headers = [tuple((name, value.decode()) for name, value in record.headers() or ()) for record in records]
+        return [Message(record.key().decode(), record.value().decode(), own) for record, own in zip(records, headers, strict=True)]
+
+    def connection_error(self) -> str:
+        """The first error that the client reports while it connects."""
+        errors: list[object] = []
+        producer = Producer(self.settings, error_cb=errors.append)
+        wait_until("librdkafka reports an error", lambda: producer.poll(0.1) and errors, TIMEOUT_S)
+        return str(errors[0])
+
+
+class Admin:
+    """Creates and inspects topics, which all have `PARTITIONS`. Lists of offsets are in the order of the partitions."""
+
+    def __init__(self, bootstrap: str, settings: Settings | None = None) -> None:
+        self.settings = {"bootstrap.servers": bootstrap, **(settings or {})}
+        self.client = admin.AdminClient(self.settings)
+        # This consumer never joins the group. The admin client's own call aborts the process if the coordinator fails meanwhile.
+        self._observer = Consumer(self.settings | {"group.id": GROUP, "enable.auto.commit": False})
+
+    def create(self, topic: str, settings: Settings | None = None) -> None:
+        result(self.client.create_topics([admin.NewTopic(topic, len(PARTITIONS), 3, config=settings or {})]))
+
+    def start_offsets(self, topic: str) -> list[int]:
+        return self._offsets(topic, admin.OffsetSpec.earliest())
+
+    def end_offsets(self, topic: str) -> list[int]:
+        return self._offsets(topic, admin.OffsetSpec.latest())
+
+    def committed(self, topic: str, timeout_s: float = TIMEOUT_S) -> list[int]:
+        """The offsets of `GROUP`. A partition without a committed offset has 0."""
+        try:
+            partitions = self._observer.committed([TopicPartition(topic, partition) for partition in PARTITIONS], timeout_s)
+        except KafkaException as error:
+            raise Failure(str(error)) from error
+        require(not any(it.error for it in partitions), f"OffsetFetch failed: {partitions}")
+        return [max(it.offset, 0) for it in partitions]
+
+    def values(self, topic: str, starts: Sequence[int]) -> list[tuple[int, int, bytes]]:
+        """The partition, offset and value of each record from `starts` on."""
+        count = sum(self.end_offsets(topic)) - sum(starts)
+        with closing(
+            Consumer(self.settings | {"group.id": "unused", "enable.auto.commit": False, "auto.offset.reset": "error"})
+        ) as consumer:
+            consumer.assign([TopicPartition(topic, partition, starts[partition]) for partition in PARTITIONS])
+            return [(record.partition(), record.offset(), record.value()) for record in poll(consumer, count)]
+
+    def retain_forever(self, topic: str) -> None:
+        entry = admin.ConfigEntry("retention.ms", "-1", incremental_operation=admin.AlterConfigOpType.SET)
+        result(self.client.incremental_alter_configs([admin.ConfigResource("topic", topic, incremental_configs=[entry])]))
+
+    def _offsets(self, topic: str, which: object) -> list[int]:
+        futures = self.client.list_offsets({TopicPartition(topic, partition): which for partition in PARTITIONS})
+        return [found.offset for found in result(dict(sorted(futures.items(), key=lambda item: item[0].partition)))]

@@ -1,0 +1,112 @@
+"""The jobs of the suites for the Kafka port, and the pinned versions of the clients that no module file pins."""
+
+import shutil
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from harness import tools
+
+from interop import java_tools, programs
+from interop.jobs import Job, Options, script
+
+# Kafka logs through version 1 of SLF4J.
+KAFKA_TOOLS = ["org.apache.kafka:kafka-tools:4.4.0", "org.slf4j:slf4j-simple:1.7.36"]
+CONFLUENT_KAFKA = "confluent-kafka==2.17.0"
+# franz-go's tests for an external broker, without those of transactions, share groups and KIP-848.
+FRANZ_GO_TESTS = {
+    "produce": [
+        "TestClient_Produce",
+        "TestClient_ProduceLargeMessages",
+        "TestIssue769",
+        "TestIssue831",
+        "TestIssueProduceBrokerTooOldFailsRecords",
+        "TestIssueProduceSyncManualPartitionNegativeDoesNotPanic",
+        "TestPing",
+    ],
+    "consume": [
+        "TestAddRemovePartitions",
+        "TestConsumeMaxDecompressBatchBytes",
+        "TestConsumeRegex",
+        "TestConsumeTopicRetrieval",
+        "TestConsumeTopicRetrieval_Many",
+        "TestDirectPartitionPurge",
+        "TestGroupSimple",
+        "TestHookPollStart",
+        "TestIssue1034",
+        "TestIssue325",
+        "TestIssue337",
+        "TestIssue434",
+        "TestIssue523",
+        "TestIssue648",
+        "TestIssue810",
+        "TestIssue865",
+        "TestIssueFetchLargerThanBrokerMaxReadBytes",
+        "TestPauseIssue489",
+        "TestPauseIssueOct2023",
+        "TestPooling",
+        "TestUnknownGroupOffsetFetchPinned",
+    ],
+    "groups": ["TestGroupETL"],
+}
+FRANZ_GO_SIZES = {"KGO_TEST_RECORDS": "5000", "KGO_TEST_MAX_TOPIC_PARTS": "3"}
+
+
+def job(name: str, module: str, client: str | Path, *arguments: str, timeout_s: float = 600) -> Job:
+    """A job whose script uses librdkafka.py, and the program `client` through clients.py."""
+    command = script(f"kafka.{module}", *arguments, packages=[tools.pip(CONFLUENT_KAFKA)])
+    return Job(name, command, timeout_s, env={"KAFKA_CLIENT": str(client)})
+
+
+def round_trip(name: str, client: str | Path) -> Job:
+    return job("round-trip", "round_trip", client, name)
+
+
+def java(_: Options) -> list[Job]:
+    jars = java_tools.class_path(KAFKA_TOOLS)
+    security = job("security", "security", f"{jars}:{java_tools.build('kafka/bearer')}", "java")
+    return [round_trip("java", jars), job("administration", "java_administration", jars), security]
+
+
+def librdkafka(_: Options) -> list[Job]:
+    return [round_trip("librdkafka", ""), job("security", "security", "", "librdkafka")]
+
+
+def kafkajs(_: Options) -> list[Job]:
+    sources = sorted((programs.HERE / "kafka/kafkajs").glob("*.js*"))
+
+    def install(directory: Path) -> None:
+        directory.mkdir()
+        for source in sources:
+            shutil.copy(source, directory)
+        tools.output("npm", "install", "--ignore-scripts", "--no-audit", cwd=directory, downloads=True)
+
+    return [round_trip("kafkajs", tools.cached(f"kafkajs-{tools.digest(*map(Path.read_text, sources))}", install) / "client.js")]
+
+
+def any_of(tests: Sequence[str]) -> str:
+    return f"^({'|'.join(tests)})$"
+
+
+def franz_go(_: Options) -> list[Job]:
+    program, directory = programs.go_tests("kafka", "github.com/twmb/franz-go/pkg/kgo")
+    command = script("kafka.franz_go", program, "-test.v")
+    return [
+        Job(name, [*command, f"-test.run={any_of(tests)}"], 600, directory, FRANZ_GO_SIZES, skip=lambda it: [f"-test.skip={any_of(it)}"])
+        for name, tests in FRANZ_GO_TESTS.items()
+    ]
+
+
+def faults(options: Options) -> list[Job]:
+    jars, timeout_s = java_tools.class_path(KAFKA_TOOLS), 300 + 20 * options.faults
+    return [job("faults", "faults", jars, str(options.seed), str(options.faults), timeout_s=timeout_s)]
+
+
+SUITES: dict[str, Callable[[Options], list[Job]]] = {
+    "kafka-java": java,
+    "kafka-librdkafka": librdkafka,
+    "kafka-kcat": lambda _: [round_trip("kcat", tools.debian("kcat"))],
+    "kafka-sarama": lambda _: [round_trip("sarama", programs.go_build("kafka", "./sarama", "sarama"))],
+    "kafka-kafkajs": kafkajs,
+    "kafka-franz-go": franz_go,
+    "kafka-faults": faults,
+}
