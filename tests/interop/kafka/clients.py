@@ -3,6 +3,7 @@
 import json
 import os
 import tempfile
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -15,6 +16,11 @@ CODECS: Sequence[str] = ("none", "gzip", "snappy", "lz4", "zstd")
 TOPIC, GROUP = "orders", "billing"
 # The limit for one step of a client.
 TIMEOUT_S = 90
+
+
+def now_ms() -> int:
+    """The time on the clock of Kafka's timestamps."""
+    return time.time_ns() // 10**6
 
 
 class Message(NamedTuple):

@@ -18,17 +18,13 @@ from harness.processes import paused
 
 from interop.isolation import isolated
 from interop.kafka.brokers import Brokers
-from interop.kafka.clients import GROUP, TIMEOUT_S, TOPIC
+from interop.kafka.clients import GROUP, TIMEOUT_S, TOPIC, now_ms
 from interop.kafka.history import Commit, History, Record
 from interop.kafka.librdkafka import Admin
 from interop.kafka.verifiable import SESSION_TIMEOUT_S, Member, Producer
 
 EXPIRING = "expiring"
 RETENTION_MS = 15_000
-
-
-def now_ms() -> int:
-    return time.time_ns() // 10**6
 
 
 class Run:

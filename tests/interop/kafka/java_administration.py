@@ -2,13 +2,12 @@
 
 import json
 import re
-import time
 
 from harness.checks import check, require
 from harness.processes import WORK, Process, attempt, describe
 
 from interop.kafka.brokers import Brokers
-from interop.kafka.clients import GROUP, TIMEOUT_S, TOPIC, Java
+from interop.kafka.clients import GROUP, TIMEOUT_S, TOPIC, Java, now_ms
 from interop.kafka.librdkafka import Librdkafka
 from interop.kafka.round_trip import new_messages
 
@@ -58,7 +57,7 @@ def offsets_and_groups(java: Java) -> None:
     with check("get-offsets"):
         client.produce(TOPIC, "lz4", new_messages("read", 100))
         client.consume(TOPIC, GROUP, 100)
-        between_ms = time.time_ns() // 10**6
+        between_ms = now_ms()
         client.produce(TOPIC, "zstd", new_messages("unread", 40))
         sums = [offset_sum(java, when) for when in ("earliest", between_ms, "latest")]
         require(sums == [0, 100, 140], f"the offsets at the start, between the batches and at the end add up to {sums}")

@@ -22,10 +22,10 @@ def result(futures: Mapping[object, Any]) -> list[Any]:
         raise Failure(str(error)) from error
 
 
-def poll(consumer: Any, count: int) -> list[Any]:
+def poll(consumer: Any, count: int, timeout_s: float = TIMEOUT_S) -> list[Any]:
     """The next `count` records."""
     records: list[Any] = []
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + timeout_s
     while len(records) < count:
         require(time.monotonic() < deadline, f"librdkafka received only {len(records)} of {count} messages")
         for record in consumer.consume(count - len(records), 0.2):
@@ -62,6 +62,21 @@ class Librdkafka:
         producer = Producer(self.settings, error_cb=errors.append)
         wait_until("librdkafka reports an error", lambda: producer.poll(0.1) and errors, TIMEOUT_S)
         return str(errors[0])
+
+
+class Echo:
+    """A producer and a group member that keep their connections between messages."""
+
+    def __init__(self, bootstrap: str, topic: str) -> None:
+        self.topic, self.assignments = topic, list[object]()
+        self.producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True})
+        self.consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": topic, "auto.offset.reset": "earliest"})
+        self.consumer.subscribe([topic], on_assign=lambda _, partitions: self.assignments.append(partitions))
+
+    def exchange(self, timeout_s: float) -> None:
+        self.producer.produce(self.topic, "ping")
+        require(self.producer.flush(timeout_s) == 0, f"librdkafka got no acknowledgement within {timeout_s} s")
+        poll(self.consumer, 1, timeout_s)
 
 
 class Admin:

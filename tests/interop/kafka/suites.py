@@ -98,7 +98,8 @@ def franz_go(_: Options) -> list[Job]:
 
 def faults(options: Options) -> list[Job]:
     jars, timeout_s = java_tools.class_path(KAFKA_TOOLS), 300 + 20 * options.faults
-    return [job("faults", "faults", jars, str(options.seed), str(options.faults), timeout_s=timeout_s)]
+    random = job("random", "faults", jars, str(options.seed), str(options.faults), timeout_s=timeout_s)
+    return [job("isolated-leader", "isolated_leader", jars), random]
 
 
 SUITES: dict[str, Callable[[Options], list[Job]]] = {

@@ -1,7 +1,7 @@
 """Runs Kafka's VerifiableProducer and VerifiableConsumer, and turns their events into the parts of a history."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from harness.checks import require
@@ -15,9 +15,9 @@ SESSION_TIMEOUT_S = 6
 # Clients notice a paused node only by a timeout, and the default of 30 s would outlast every fault.
 TIMEOUTS = {"request.timeout.ms": 2000, "socket.connection.setup.timeout.ms": 2000, "reconnect.backoff.max.ms": 300}
 # The tool turns retries off. Without a limit on them, every message must be acknowledged.
-PRODUCER = TIMEOUTS | {"enable.idempotence": "true", "retries": 2**31 - 1, "delivery.timeout.ms": 2**31 - 1, "max.block.ms": 2**31 - 1}
+PRODUCER = {"enable.idempotence": "true", "retries": 2**31 - 1, "delivery.timeout.ms": 2**31 - 1, "max.block.ms": 2**31 - 1}
 # A JoinGroup request to a paused node times out only after the poll interval.
-CONSUMER = TIMEOUTS | {"session.timeout.ms": SESSION_TIMEOUT_S * 1000, "heartbeat.interval.ms": 500, "max.poll.interval.ms": 15_000}
+MEMBER_TIMEOUTS = TIMEOUTS | {"session.timeout.ms": SESSION_TIMEOUT_S * 1000, "heartbeat.interval.ms": 500, "max.poll.interval.ms": 15_000}
 
 
 class Tool:
@@ -42,9 +42,9 @@ class Tool:
 
 
 class Producer(Tool):
-    def __init__(self, bootstrap: str, topic: str) -> None:
+    def __init__(self, bootstrap: str, topic: str, timeouts: Mapping[str, int] = TIMEOUTS) -> None:
         arguments = [f"--topic={topic}", f"--throughput={MESSAGES_PER_S}", "--acks=-1", "--repeating-keys=20"]
-        super().__init__(f"producer-{topic}", Java(bootstrap, PRODUCER).command("VerifiableProducer", *arguments))
+        super().__init__(f"producer-{topic}", Java(bootstrap, {**PRODUCER, **timeouts}).command("VerifiableProducer", *arguments))
 
     def acknowledged(self) -> list[Record]:
         require(not (errors := self.events("producer_send_error")), f"{self.process.name} gave up on a message: {errors[:1]}")
@@ -58,9 +58,9 @@ class Producer(Tool):
 class Member(Tool):
     """A consumer that commits synchronously after each poll."""
 
-    def __init__(self, bootstrap: str, topic: str, group: str, name: str) -> None:
+    def __init__(self, bootstrap: str, topic: str, group: str, name: str, timeouts: Mapping[str, int] = MEMBER_TIMEOUTS) -> None:
         arguments = [f"--topic={topic}", f"--group-id={group}", "--group-protocol=classic", "--reset-policy=earliest", "--verbose"]
-        super().__init__(name, Java(bootstrap, CONSUMER).command("VerifiableConsumer", *arguments, log_level="info"))
+        super().__init__(name, Java(bootstrap, timeouts).command("VerifiableConsumer", *arguments, log_level="info"))
 
     def has_progressed(self, since_ms: int) -> bool:
         self.process.require_running()
