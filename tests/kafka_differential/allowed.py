@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from kafka_differential.answers import ABSENT, Difference
+from kafka_differential.batches import BATCH_BYTES_MAX
 from kafka_differential.wire import Error, Message
 
 # Defects that Kafka tolerates, although some consumers cannot decode the batch or find its offsets.
@@ -21,12 +22,14 @@ TOLERATED_BY_KAFKA = {
 # No partition of the test holds this much.
 SMALL_BYTES = 1 << 20
 # Kafka's error and holdfast's, for requests that deserve both.
-MISSING_TOPIC_FIRST = [(Error.INVALID_CONFIG, Error.UNKNOWN_TOPIC_OR_PARTITION), (Error.INVALID_CONFIG, Error.INVALID_TOPIC_EXCEPTION)]
+TOPIC_FIRST = [(Error.INVALID_CONFIG, error) for error in (Error.UNKNOWN_TOPIC_OR_PARTITION, Error.INVALID_TOPIC_EXCEPTION)]
 OTHER_ERROR_FIRST = {
-    "AlterConfigs": MISSING_TOPIC_FIRST,
-    "IncrementalAlterConfigs": MISSING_TOPIC_FIRST,
+    "AlterConfigs": TOPIC_FIRST,
+    "CreateTopics": [(Error.INVALID_PARTITIONS, Error.INVALID_REPLICATION_FACTOR)],
+    "IncrementalAlterConfigs": TOPIC_FIRST,
     "Produce": [(Error.UNSUPPORTED_COMPRESSION_TYPE, error) for error in (Error.INVALID_REQUIRED_ACKS, Error.MESSAGE_TOO_LARGE)],
 }
+DEFAULT_SOURCE = 5
 NOT_REPORTED = -(1 << 31)
 
 
@@ -62,6 +65,11 @@ def lacks_details(difference: Difference) -> bool:
     return bool(difference.parents[0]["error_code"]) and difference.holdfast in (-1, [])
 
 
+def has_other_error(difference: Difference) -> bool:
+    lacks_name = difference.keys == [""] and difference.values == (Error.INVALID_CONFIG, Error.INVALID_REQUEST)
+    return lacks_name or difference.values in OTHER_ERROR_FIRST.get(difference.request.api, [])
+
+
 RULES = [
     Rule(
         "Transactions are refused with TRANSACTIONAL_ID_AUTHORIZATION_FAILED.",
@@ -69,9 +77,14 @@ RULES = [
         lambda it: it.note == "transaction" and it.values == (Error.NONE, Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
     ),
     Rule(
-        "Settings for compaction, recompression or unclean elections, and values above the cluster's limits, get INVALID_CONFIG.",
+        "Settings for compaction, recompression or unclean elections, and a min.insync.replicas above the quorum, get INVALID_CONFIG.",
         "CreateTopics.topics.error_code",
         lambda it: it.note == "unsupported setting" and it.values == (Error.NONE, Error.INVALID_CONFIG),
+    ),
+    Rule(
+        "A max.message.bytes above the node's limit on values is accepted, but that limit applies and is reported.",
+        "DescribeConfigs.results.configs.value DescribeConfigs.results.configs.synonyms",
+        lambda it: it.keys[1] == "max.message.bytes" and [parent["value"] for parent in it.parents] == ["10000000", str(BATCH_BYTES_MAX)],
     ),
     Rule(
         "By default a topic keeps its messages forever: retention.ms is -1.",
@@ -82,6 +95,11 @@ RULES = [
         "The default of min.insync.replicas is the quorum, and not a dynamic setting of the cluster.",
         "DescribeConfigs.results.configs.config_source DescribeConfigs.results.configs.synonyms",
         lambda it: it.keys[1] == "min.insync.replicas",
+    ),
+    Rule(
+        "The synonyms of a setting always end with its default. Kafka omits that entry for some settings.",
+        "DescribeConfigs.results.configs.synonyms",
+        lambda it: it.holdfast[:-1] == it.kafka and it.holdfast[-1]["source"] == DEFAULT_SOURCE,
     ),
     Rule(
         "A broker's settings are read-only, and come from the node's options.",
@@ -106,7 +124,7 @@ RULES = [
     Rule(
         "A request with two errors may get the code of the other one.",
         "*.error_code",
-        lambda it: it.values in OTHER_ERROR_FIRST.get(it.request.api, []),
+        has_other_error,
     ),
     Rule(
         "Kafka's internal topics, such as __consumer_offsets, do not exist.",
@@ -161,6 +179,11 @@ RULES = [
         "A fetch never ends with part of a batch, and may stop at another batch than Kafka within the client's limits.",
         "Fetch.responses.partitions.records",
         stops_at_limit,
+    ),
+    Rule(
+        "While a new generation waits for its assignments, DescribeGroups shows none. Kafka shows those of the previous generation.",
+        "DescribeGroups.groups.members.member_assignment",
+        lambda it: not it.holdfast and it.responses[0]["groups"][it.path[1]]["group_state"] == "CompletingRebalance",
     ),
 ]
 

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kafka_differential import topics
+from kafka_differential.allowed import find_rule
 from kafka_differential.messages import Partition, by_topic
-from kafka_differential.pair import Diverged, Link, Pair
+from kafka_differential.pair import Diverged, Link, Pair, find_differences
 from kafka_differential.servers import OWN
 from kafka_differential.wire import Error, Message, Request
 
@@ -92,14 +93,15 @@ class Groups:
         while True:
             self.pair.send(self.pair.link, request)
             kafka, holdfast = self.pair.receive(self.pair.link, request)
-            if kafka == holdfast or time.monotonic() >= deadline:
+            agree = all(map(find_rule, find_differences(request, "", kafka, holdfast)))
+            if agree or time.monotonic() >= deadline:
                 break
             time.sleep(ARRIVAL_S)
         self.described = self.pair.check(request, "", kafka, holdfast)["groups"][f"[{self.group}]"]
         for waiting in list(self.waiting):
             if self.described["group_state"] != WAITS_IN[waiting.request.api] or any(it.has_answer() for it in waiting.link):
                 self.finish(waiting)
-        if kafka != holdfast:
+        if not agree:
             raise Diverged
 
     def finish(self, waiting: Waiting) -> None:

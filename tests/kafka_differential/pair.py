@@ -55,6 +55,10 @@ def describe(request: Request, note: str) -> str:
     return f"{request.api} v{request.version} {f'({note}) ' if note else ''}{abbreviate(request.fields)}"
 
 
+def find_differences(request: Request, note: str, kafka: Message | str, holdfast: Message | str) -> list[Difference]:
+    return [Difference(request, note, (kafka, holdfast), *found) for found in compare(kafka, holdfast)]
+
+
 class Pair:
     """Both servers, as one scenario of one seed sees them. Calls return Kafka's normalized response, which steers the scenario."""
 
@@ -103,7 +107,7 @@ class Pair:
         self._results.requests[request.api, request.version] += 1
         if self._results.is_verbose:
             print(f"{describe(request, note)}\n    {abbreviate(kafka)}")
-        differences = [Difference(request, note, (kafka, holdfast), *found) for found in compare(kafka, holdfast)]
+        differences = find_differences(request, note, kafka, holdfast)
         for difference in differences:
             self._results.add(self.name, difference)
         writes = request.api in WRITING_APIS and not request.fields.get("validate_only")

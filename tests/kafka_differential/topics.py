@@ -21,7 +21,7 @@ VALID = {
     "flush.ms": ["0"],
     "index.interval.bytes": ["0", "8192"],
     "max.compaction.lag.ms": ["86400000"],
-    "max.message.bytes": ["0", "1000", "1000000"],
+    "max.message.bytes": ["0", "1000", "1000000", "10000000"],
     "message.timestamp.after.max.ms": ["0", "9223372036854775807"],
     "message.timestamp.before.max.ms": ["0", "60000"],
     "message.timestamp.type": ["CreateTime", "LogAppendTime"],
@@ -44,7 +44,6 @@ UNSUPPORTED = [
     ("cleanup.policy", "compact"),
     ("cleanup.policy", "compact,delete"),
     ("compression.type", "gzip"),
-    ("max.message.bytes", "10000000"),
     ("min.insync.replicas", "2"),
     ("unclean.leader.election.enable", "true"),
 ]
