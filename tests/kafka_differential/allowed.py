@@ -185,6 +185,16 @@ RULES = [
         "DescribeGroups.groups.members.member_assignment",
         lambda it: not it.holdfast and it.responses[0]["groups"][it.path[1]]["group_state"] == "CompletingRebalance",
     ),
+    Rule(
+        "A waiting SyncGroup gets an error when its member leaves. Kafka never answers it.",
+        "SyncGroup",
+        lambda it: it.note == "former member" and it.values == ("still waits", "answered"),
+    ),
+    Rule(
+        "OffsetDelete protects the topics of a restarted static member at once. Kafka goes by its old ones until the next rebalance.",
+        "OffsetDelete.topics.partitions.error_code",
+        lambda it: it.note == "after a restart" and set(it.values) == {Error.NONE, Error.GROUP_SUBSCRIBED_TO_TOPIC},
+    ),
 ]
 
 

@@ -60,6 +60,8 @@ class Groups:
         self.former_ids = [STRANGER]
         self.waiting: list[Waiting] = []
         self.described: Message = {}
+        # The last generation in which a static member has restarted without a rebalance.
+        self.restart_generation: int | None = None
 
     def run(self) -> None:
         steps: dict[Callable[[], None], float]
@@ -114,11 +116,16 @@ class Groups:
         response = self.pair.check(request, waiting.note, *self.pair.receive(waiting.link, request))
         if request.api == "JoinGroup" and response.get("error_code") in (Error.NONE, Error.MEMBER_ID_REQUIRED):
             member.id, member.generation = response["member_id"], response["generation_id"]
+            if member.instance and not request.fields["member_id"] and self.described["group_state"] == "Stable":
+                self.restart_generation = member.generation
 
     def is_waiting(self, member: Member) -> bool:
         return any(waiting.member is member for waiting in self.waiting)
 
     def forget(self, member: Member) -> None:
+        for waiting in self.waiting:
+            if waiting.member is member:
+                waiting.note = "former member"
         if member.id:
             self.former_ids.append(member.id)
         member.id, member.generation = "", -1
@@ -248,7 +255,8 @@ class Groups:
 
     def delete_offsets(self) -> None:
         wanted = by_topic([(partition, {}) for partition in self.pick_partitions()], "name", "partitions", "partition_index")
-        self.pair.call("OffsetDelete", group_id=self.pair.mostly(self.pick_group(), ""), topics=wanted)
+        note = "after a restart" if any(member.generation == self.restart_generation for member in self.members) else ""
+        self.pair.call("OffsetDelete", note=note, group_id=self.pair.mostly(self.pick_group(), ""), topics=wanted)
 
     def delete_groups(self) -> None:
         names = [self.pair.mostly(self.pick_group(), "") for _ in range(self.random.randint(1, 2))]
