@@ -45,6 +45,10 @@ pub(crate) async fn answer(
         | ApiKey::DescribeConfigs
         | ApiKey::AlterConfigs
         | ApiKey::IncrementalAlterConfigs => topic_admin::answer(client, call, body, out).await,
+        ApiKey::FindCoordinator => {
+            client.current_layout().await.map_err(io::Error::other)?;
+            groups.answer(client, call, body, out).await
+        }
         _ => groups.answer(client, call, body, out).await,
     }?;
     Ok(frame)

@@ -2,17 +2,23 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use protocol::{Error, ErrorCode};
 use service::topics::{Permission, Refusal, Verb};
-use service::{Handle, Op, OpResult};
+use service::{Handle, Op, OpResult, RETRY_INTERVAL};
+use tokio::time::{Instant, sleep};
 
 use crate::broker::Broker;
 use crate::failure::Failure;
+use crate::layout::Layout;
 use crate::own_logs;
 use crate::topic::{Topic, check_name};
+
+/// How long a node without a leader keeps a client that asks for one.
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     pub(crate) broker: Arc<Broker>,
@@ -68,6 +74,26 @@ impl Client {
             None => self.broker.catch_up().await,
         };
         self.caught_up.insert(result).clone()
+    }
+
+    /// Catches up, and returns a layout that has a leader. Waits for an election to end.
+    ///
+    /// After a failure, the connection must close. A client would otherwise forget the other brokers,
+    /// and keep asking a node that is cut off from them.
+    pub(crate) async fn current_layout(&mut self) -> Result<Arc<Layout>, Failure> {
+        let deadline = Instant::now() + ELECTION_WAIT;
+        loop {
+            self.caught_up = None;
+            let failure = match self.catch_up().await.and(self.broker.layout().await) {
+                Ok(layout) if layout.leader.is_some() => return Ok(layout),
+                Ok(_) => Failure::new(ResponseError::LeaderNotAvailable, "this node has no leader"),
+                Err(failure) => failure,
+            };
+            if Instant::now() >= deadline {
+                return Err(failure);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Begins a request. Fails if the client's credential has ended, or if the cluster has begun to

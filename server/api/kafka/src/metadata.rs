@@ -17,8 +17,7 @@ use crate::settings::Settings;
 use crate::topic::Topic;
 use crate::wire::Call;
 
-/// Fails if the node cannot tell which topics exist. The response has no field for that error, so the
-/// connection closes, and the client asks another broker.
+/// Fails if the node has no leader. The connection then closes, and the client asks another broker.
 pub(crate) async fn metadata(
     client: &mut Client,
     call: &Call,
@@ -26,8 +25,7 @@ pub(crate) async fn metadata(
 ) -> Result<MetadataResponse, Failure> {
     let broker = Arc::clone(&client.broker);
     // A stale answer could have fewer partitions than the client has just been promised.
-    let current = client.catch_up().await;
-    let layout = broker.layout().await?;
+    let layout = client.current_layout().await?;
     let mut topics = Vec::new();
     // Version 0 has no null list, and asks for all topics with an empty one.
     if let Some(named) = request.topics.filter(|topics| call.version > 0 || !topics.is_empty()) {
@@ -35,14 +33,10 @@ pub(crate) async fn metadata(
         let mut seen = BTreeSet::new();
         for name in named.into_iter().filter_map(|it| it.name).filter(|it| seen.insert(it.clone()))
         {
-            let topic = match current.clone() {
-                Ok(()) => open(client, &name, may_create).await,
-                Err(failure) => Err(failure),
-            };
+            let topic = open(client, &name, may_create).await;
             topics.push(describe(name, topic, &layout));
         }
     } else {
-        current?;
         for name in broker.catalog.names().await {
             let topic = broker.catalog.find(&name).await.transpose();
             let Some(topic) = topic else { continue };
@@ -114,9 +108,6 @@ fn describe(
     let (in_sync, offline) = layout.replicas.iter().copied().partition(is_listed);
     // The epoch stays unknown, because no consumer ever sees a message that is later truncated.
     let partition = MetadataResponsePartition::default()
-        .with_error_code(
-            layout.leader.as_ref().map_or(ResponseError::LeaderNotAvailable.code(), |_| 0),
-        )
         .with_leader_id(leader_id(layout))
         .with_replica_nodes(layout.replicas.clone())
         .with_isr_nodes(in_sync)

@@ -2,11 +2,11 @@
 
 use bytes::BufMut;
 use kafka::simulated::frame;
-use kafka_protocol::ResponseError::{
-    LeaderNotAvailable, UnknownTopicOrPartition, UnsupportedVersion,
-};
+use kafka_protocol::ResponseError::{UnknownTopicOrPartition, UnsupportedVersion};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{ApiVersionsRequest, DescribeAclsRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, DescribeAclsRequest, FindCoordinatorRequest, MetadataRequest,
+};
 use protocol::Limits;
 use service::simulated::Cluster;
 use tokio::io::AsyncWriteExt;
@@ -66,8 +66,9 @@ fn each_version_of_metadata_names_all_brokers_and_the_leader() {
     });
 }
 
+/// Regression: an isolated leader named only itself as a broker, so its clients never left it.
 #[test]
-fn metadata_omits_a_lost_broker_and_a_lost_broker_knows_no_leader() {
+fn metadata_omits_a_lost_broker_which_sends_its_clients_away() {
     run(3, async |brokers| {
         let (lost, other) = (brokers.leader(), brokers.follower());
         let (client, stranded) = (&mut brokers.connect(other), &mut brokers.connect(lost));
@@ -77,7 +78,12 @@ fn metadata_omits_a_lost_broker_and_a_lost_broker_knows_no_leader() {
         let partition = describe(client, "t", false).await.partitions.remove(0);
         assert_eq!(u64::try_from(partition.leader_id.0), Ok(brokers.leader()));
         assert_eq!(partition.offline_replicas, [i32::try_from(lost).unwrap()]);
-        assert_eq!(describe(stranded, "t", false).await.error_code, LeaderNotAvailable.code());
+        let topics = vec![MetadataRequestTopic::default().with_name(Some(name("t")))];
+        assert!(
+            stranded.call(8, &MetadataRequest::default().with_topics(Some(topics))).await.is_err()
+        );
+        let group = FindCoordinatorRequest::default().with_key("g".into());
+        assert!(brokers.connect(lost).call(2, &group).await.is_err());
     });
 }
 
