@@ -189,7 +189,13 @@ class Messages:
         fetch = Request("Fetch", self.pair.version("Fetch"), read(partition, self.ends[partition]) | waits)
         self.pair.send(link, fetch)
         self.advance(partition, self.append(partition, batch.encode(), ""), batch)
-        self.pair.check(fetch, "waiting", *self.pair.receive(link, fetch))
+        responses = self.pair.receive(link, fetch)
+        # Kafka reads the end before the batches, so it may report the end from before a concurrent append.
+        for response in responses:
+            for topic in response["responses"].values() if isinstance(response, dict) else []:
+                for data in topic["partitions"].values():
+                    del data["high_watermark"], data["last_stable_offset"]
+        self.pair.check(fetch, "waiting", *responses)
 
     def replace_topic(self) -> None:
         """A new topic must have none of the messages, producers and settings of a deleted one with its name."""
