@@ -47,6 +47,11 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let source = Source { api: Api::Kafka, address: Some(peer.address) };
     let service = Arc::clone(&broker.service);
+    // A Java producer asks for metadata on any connection that it has, so it must not get one here.
+    let availability = service.availability();
+    if availability.sends_clients_away() {
+        return Err(io::Error::other(availability.description()));
+    }
     let mut transport = Transport::new(stream, service.holder(source));
     let served = async {
         let must_log_in = peer.certificate.is_none() && service.requires_login();

@@ -72,6 +72,7 @@ fn metadata_omits_a_lost_broker_which_sends_its_clients_away() {
     run(3, async |brokers| {
         let (lost, other) = (brokers.leader(), brokers.follower());
         let (client, stranded) = (&mut brokers.connect(other), &mut brokers.connect(lost));
+        let searching = &mut brokers.connect(lost);
         describe(stranded, "t", true).await;
         (1..=3).filter(|it| *it != lost).for_each(|it| brokers.cluster().break_link(lost, it));
         wait_ms(5_000).await;
@@ -83,7 +84,8 @@ fn metadata_omits_a_lost_broker_which_sends_its_clients_away() {
             stranded.call(8, &MetadataRequest::default().with_topics(Some(topics))).await.is_err()
         );
         let group = FindCoordinatorRequest::default().with_key("g".into());
-        assert!(brokers.connect(lost).call(2, &group).await.is_err());
+        assert!(searching.call(2, &group).await.is_err());
+        assert!(brokers.connect(lost).call(3, &ApiVersionsRequest::default()).await.is_err());
     });
 }
 
