@@ -210,10 +210,7 @@ fn wrong_highest_timestamp_is_corrected_and_found() {
     );
     checked.set_append_time(5_000);
     assert_eq!(find(&checked, (2, 4_000)), Some((2, 5_000)));
-    assert_eq!(
-        CheckedBatch::check_stored(&for_kafka(&stored(&checked), 0)),
-        Ok(())
-    );
+    assert_eq!(CheckedBatch::check_stored(&for_kafka(&stored(&checked), 0)), Ok(()));
 }
 
 #[test]
@@ -221,7 +218,10 @@ fn conversion_takes_the_wanted_positions_that_fit_but_at_least_one() {
     let records: Vec<_> = (0..10).flat_map(|offset| record(offset, 0, &[7; 100])).collect();
     let stored = store(&batch(0, 10, &records), 29);
     let positions = |wanted, bytes_max| -> Vec<u64> {
-        values(&to_native(stored.clone(), wanted, bytes_max).unwrap()).into_iter().map(|it| it.0).collect()
+        values(&to_native(stored.clone(), wanted, bytes_max).unwrap())
+            .into_iter()
+            .map(|it| it.0)
+            .collect()
     };
     assert_eq!(positions(22..25, usize::MAX), [22, 23, 24]);
     assert_eq!(positions(0..99, 350), [20, 21, 22]);
