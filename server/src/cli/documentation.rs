@@ -92,7 +92,7 @@ fn is_incomplete(words: &[String], error: &clap::Error) -> bool {
 #[test]
 fn every_documented_command_parses() {
     let mut count = 0;
-    for name in PAGES.into_iter().chain(["../README.md", "etcd.md", "zookeeper.md"]) {
+    for name in PAGES.into_iter().chain(["../README.md", "kafka.md", "etcd.md", "zookeeper.md"]) {
         for command in shell_lines(&page(name)).iter().flat_map(|line| holdfast_commands(line)) {
             count += 1;
             if let Some(error) = parse_error(&command) {
