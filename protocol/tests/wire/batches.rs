@@ -25,7 +25,7 @@ pub(crate) const MALFORMED: [(&str, &[u8], BatchError); 21] = [
         BatchError::Metadata,
     ),
     ("other_version", b"\x02\x00\x01\x00\x01\x00\x00", BatchError::Version),
-    ("unknown_flag", b"\x01\x02\x01\x00\x01\x00\x00", BatchError::Version),
+    ("unknown_flag", b"\x01\x04\x01\x00\x01\x00\x00", BatchError::Version),
     ("no_span", b"\x01\x00\x00", BatchError::Spans),
     ("empty_span", b"\x01\x00\x01\x00\x00\x00", BatchError::Spans),
     ("last_span_with_distance", b"\x01\x00\x01\x01\x01\x00\x00", BatchError::Spans),
