@@ -105,7 +105,11 @@ fn wait_for_log(cluster: &Cluster, part: &str) {
 
 /// Waits until a new node has created and renamed all its files.
 fn wait_for_files(cluster: &Cluster) {
-    wait::until("all log files exist", || cluster.data(1).join("seg/00000006.seg").exists());
+    wait::until("all log files exist", || {
+        // After a slow write, a node postpones its files until later writes are fast again.
+        cluster.run(&["del", "missing"]);
+        cluster.data(1).join("seg/00000006.seg").exists()
+    });
     wait::until("the spare file exists", || cluster.data(1).join("ckpt/spare.tmp").exists());
 }
 
