@@ -41,13 +41,17 @@ async fn put(client: &Client, number: u64) -> Result<(), client::Error> {
 
 /// Puts keys until new data is rejected, and returns their number.
 async fn fill(cluster: &mut Cluster) -> u64 {
-    let (client, mut count) = (cluster.client(), 0);
+    let (client, mut count, mut stored_at) = (cluster.client(), 0, tokio::time::Instant::now());
     loop {
         assert_eq!(cluster.try_exit_status(1), None, "the node has exited");
         match put(&client, count).await {
-            Ok(()) => count += 1,
+            Ok(()) => (count, stored_at) = (count + 1, tokio::time::Instant::now()),
             Err(error) if error.code() == ErrorCode::ResourceExhausted => return count,
-            Err(_) => {}
+            Err(error) => {
+                // A panic prints the node's log, which the test's own time limit does not.
+                let has_time = stored_at.elapsed() < 2 * wait::TIMEOUT;
+                assert!(has_time, "put {count} is neither stored nor refused: {error}");
+            }
         }
     }
 }
