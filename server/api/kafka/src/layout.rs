@@ -1,4 +1,4 @@
-//! The brokers that clients are told about.
+//! The advertised brokers.
 //!
 //! One broker leads every partition and coordinates every group, so that nothing is forwarded: the
 //! Raft leader, or else the first broker, if the leader has no Kafka port.

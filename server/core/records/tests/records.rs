@@ -1,4 +1,4 @@
-//! Checks and converts record batches that this file encodes by itself.
+//! Tests validation and conversion with independently encoded record batches.
 
 #![cfg(test)]
 

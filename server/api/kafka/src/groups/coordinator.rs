@@ -125,7 +125,7 @@ impl Coordinator {
         .into()
     }
 
-    /// Drops all groups, and with them the requests that wait.
+    /// Drops all groups and their pending requests.
     pub(super) fn unload_all(&self) {
         self.tasks.lock().iter_mut().for_each(BTreeMap::clear);
     }

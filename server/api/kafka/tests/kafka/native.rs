@@ -96,7 +96,7 @@ async fn read_prefix(brokers: &Brokers, prefix: &'static str) -> Messages {
     }
 }
 
-/// Returns 30 values of 100 kB, and a small batch with them.
+/// Returns 30 values of 100 kB each, and their compressed record batch.
 fn compressed(label: char) -> (Vec<String>, Bytes) {
     let values: Vec<_> =
         (0..30).map(|it| format!("{label}{it:02}{}", "x".repeat(100_000))).collect();

@@ -30,7 +30,7 @@ const FAULTY_PERIOD: Duration = Duration::from_secs(30);
 const RECOVERY_MAX: Duration = Duration::from_mins(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// What the members have been told.
+/// The history of the coordinator's responses to the members.
 #[derive(Default)]
 struct History {
     /// The highest offset of each partition that was acknowledged or fetched.
