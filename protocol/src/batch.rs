@@ -15,9 +15,9 @@
 //! Only a batch with the flags 1 may have [metadata](Metadata). No length looks like the marker
 //! before it, so a message without metadata pays nothing for that option.
 //!
-//! A batch with the flags 2 has one span, and instead of its messages the
-//! [record batch](RecordsHeader) of a Kafka producer. Only backups receive such a batch: a node
-//! converts it for every reader.
+//! A batch with the flags 2 has a [record batch](RecordsHeader) of Kafka instead of its messages.
+//! Only backups receive such a batch: a node converts it for every reader. The spans of a
+//! *compacted* one also count the messages that have been removed, so that no offset changes.
 //!
 //! Invariants: a batch has a span, and a span has a message. The spans ascend without overlapping,
 //! their ages do not rise, and the last span has the distance 0 and the age 0.
@@ -84,6 +84,17 @@ pub struct BatchSummary {
     pub count: u64,
     /// How far the first message is below the last one.
     pub extent: u64,
+}
+
+/// Messages at consecutive positions that were stored at one time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PlacedSpan {
+    /// The position of the last message.
+    pub position: u64,
+    /// When the cluster stored the messages, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The number of messages.
+    pub count: u64,
 }
 
 /// An encoded batch whose spans are valid.
@@ -194,6 +205,14 @@ impl BatchBuilder {
         bytes.get_mut(start..HEADER_BYTES_MAX)?.copy_from_slice(&header);
         Some(Bytes::from(bytes).slice(start..))
     }
+
+    /// Like [`BatchBuilder::finish`], for messages that are in these spans.
+    pub fn finish_in(self, spans: &[PlacedSpan]) -> Option<Bytes> {
+        if spans.len() < 2 {
+            return self.finish();
+        }
+        Some(encode(preamble(self.has_metadata), spans, self.packed_messages()).into())
+    }
 }
 
 impl<'a> Batch<'a> {
@@ -222,8 +241,7 @@ impl<'a> Batch<'a> {
         let batch = Batch { bytes, summary, spans_offset, messages_offset: offset };
         let has_its_count = match batch.records() {
             Some(records) => {
-                let count = RecordsHeader::read(records).map(|header| header.count.into());
-                spans == 1 && count == Some(summary.count)
+                RecordsHeader::read(records).map(|it| it.count.into()) == Some(summary.count)
             }
             None => summary.count <= (bytes.len() - offset) as u64,
         };
@@ -232,12 +250,24 @@ impl<'a> Batch<'a> {
 
     /// Encodes a batch that holds the record batch `records`, which has `count` records.
     pub fn of_records(records: &[u8], count: u32) -> Vec<u8> {
+        Batch::of_records_in(
+            records,
+            &[PlacedSpan { position: 0, time_ms: 0, count: count.into() }],
+        )
+    }
+
+    /// Encodes a batch that holds the record batch `records`, whose offsets are in these spans.
+    pub fn of_records_in(records: &[u8], spans: &[PlacedSpan]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES_MAX + records.len());
         bytes.extend_from_slice(&PREAMBLE_WITH_RECORDS);
-        put_number(&mut bytes, 1);
-        Span { distance: 0, count: count.into(), age: 0 }.write(&mut bytes);
-        bytes.extend_from_slice(records);
-        bytes
+        encode(bytes, spans, records)
+    }
+
+    /// Returns whether the batch holds a record batch that no producer could have sent: it lacks
+    /// some of its messages, or it joins many batches.
+    pub fn is_compacted(&self) -> bool {
+        let header = self.records().and_then(RecordsHeader::read);
+        header.is_some_and(|header| self.summary.spans > 1 || !header.is_dense())
     }
 
     /// Returns the record batch of a Kafka producer, if the batch holds one instead of messages.
@@ -325,9 +355,37 @@ impl<'a> Batch<'a> {
         })
     }
 
-    fn spans(&self) -> impl Iterator<Item = Span> {
-        let mut offset = self.spans_offset;
-        (0..self.summary.spans).map_while(move |_| Span::read(self.bytes, &mut offset).ok())
+    /// Iterates over the spans, given the batch's position and time.
+    pub fn placed_spans(
+        &self,
+        position: u64,
+        time_ms: u64,
+    ) -> impl Iterator<Item = PlacedSpan> + use<'a> {
+        self.spans().map(move |span| PlacedSpan {
+            position: position.saturating_sub(span.distance),
+            time_ms: time_ms.saturating_sub(span.age),
+            count: span.count,
+        })
+    }
+
+    fn spans(&self) -> impl Iterator<Item = Span> + use<'a> {
+        let (bytes, mut offset) = (self.bytes, self.spans_offset);
+        (0..self.summary.spans).map_while(move |_| Span::read(bytes, &mut offset).ok())
+    }
+}
+
+impl PlacedSpan {
+    /// Appends this span to `spans`, or extends the last one if this one continues it.
+    #[inline]
+    pub fn push_to(self, spans: &mut Vec<PlacedSpan>) {
+        match spans.last_mut() {
+            Some(last)
+                if last.position + self.count == self.position && last.time_ms == self.time_ms =>
+            {
+                (last.position, last.count) = (self.position, last.count + self.count);
+            }
+            _ => spans.push(self),
+        }
     }
 }
 
@@ -405,6 +463,18 @@ pub fn merge_batches(batches: &[(u64, u64, &[u8])]) -> Result<Bytes, BatchError>
     let merged = [&[&header[..], &spans[..]], &messages[..]].concat().concat();
     Batch::open(&merged)?.check()?;
     Ok(merged.into())
+}
+
+/// Appends the spans and the messages of a batch to its preamble.
+fn encode(mut out: Vec<u8>, spans: &[PlacedSpan], messages: &[u8]) -> Vec<u8> {
+    put_number(&mut out, spans.len() as u64);
+    let (position, time_ms) = spans.last().map_or((0, 0), |last| (last.position, last.time_ms));
+    for span in spans {
+        let (distance, age) = (position - span.position, time_ms.saturating_sub(span.time_ms));
+        Span { distance, count: span.count, age }.write(&mut out);
+    }
+    out.extend_from_slice(messages);
+    out
 }
 
 fn preamble(has_metadata: bool) -> Vec<u8> {

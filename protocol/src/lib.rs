@@ -61,7 +61,7 @@ mod watch;
 
 pub use batch::{
     AsMessage, BATCH_OVERHEAD_BYTES, Batch, BatchBuilder, BatchError, BatchSummary, Messages,
-    Metadata, NewMessage, PackedMessage, RecordsHeader, merge_batches, message_bytes,
+    Metadata, NewMessage, PackedMessage, PlacedSpan, RecordsHeader, merge_batches, message_bytes,
 };
 pub use bulk::{
     BulkRequest, BulkResponse, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep,

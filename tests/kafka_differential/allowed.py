@@ -77,7 +77,7 @@ RULES = [
         lambda it: it.note == "transaction" and it.values == (Error.NONE, Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
     ),
     Rule(
-        "Settings for compaction, recompression or unclean elections, and a min.insync.replicas above the quorum, get INVALID_CONFIG.",
+        "Settings for recompression or unclean elections, and a min.insync.replicas above the quorum, get INVALID_CONFIG.",
         "CreateTopics.topics.error_code",
         lambda it: it.note == "unsupported setting" and it.values == (Error.NONE, Error.INVALID_CONFIG),
     ),

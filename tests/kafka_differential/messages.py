@@ -16,6 +16,8 @@ LATEST, EARLIEST = -1, -2
 SEQUENCES = 1 << 31
 SETTINGS = [
     {"message.timestamp.type": "LogAppendTime"},
+    {"cleanup.policy": "compact"},
+    {"cleanup.policy": "compact,delete"},
     {"max.message.bytes": "600"},
     {"message.timestamp.before.max.ms": str(5 * HOUR_MS)},
     {"message.timestamp.after.max.ms": str(5 * HOUR_MS)},

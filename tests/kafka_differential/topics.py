@@ -13,7 +13,7 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
 
 # For each setting, values that Kafka accepts.
 VALID = {
-    "cleanup.policy": ["delete"],
+    "cleanup.policy": ["delete", "compact", "compact,delete", "delete, compact"],
     "compression.type": ["producer"],
     "delete.retention.ms": ["0", "1000"],
     "file.delete.delay.ms": ["0"],
@@ -40,9 +40,6 @@ VALID = {
 INVALID = ["", "text", "-2", "-1", "0", "1.5", "9223372036854775808", None]
 # Features of Kafka that holdfast lacks.
 UNSUPPORTED = [
-    ("cleanup.policy", ""),
-    ("cleanup.policy", "compact"),
-    ("cleanup.policy", "compact,delete"),
     ("compression.type", "gzip"),
     ("min.insync.replicas", "2"),
     ("unclean.leader.election.enable", "true"),
@@ -135,12 +132,11 @@ class Topics:
         self.pair.call("AlterConfigs", resources=resources, validate_only=self.pair.chance(0.2))
 
     def alter_incrementally(self) -> None:
-        def operation(setting: Message) -> int:
-            # Subtracting `delete` would leave an empty cleanup policy, which is not supported.
-            return self.pair.mostly(self.random.choice([SET, SET, DELETE]), APPEND, APPEND if setting["value"] == "delete" else SUBTRACT)
+        def operation() -> int:
+            return self.pair.mostly(self.random.choice([SET, SET, DELETE]), APPEND, SUBTRACT)
 
         def changes() -> list[Message]:
-            return [setting | {"config_operation": operation(setting)} for setting in self.settings()]
+            return [setting | {"config_operation": operation()} for setting in self.settings()]
 
         resources = [{"resource_type": TOPIC, "resource_name": name, "configs": changes()} for name in self.pick_distinct_names()]
         self.pair.call("IncrementalAlterConfigs", resources=resources, validate_only=self.pair.chance(0.2))

@@ -6,7 +6,7 @@
 //!           producer: i64, producer_epoch: i16, base_sequence: i32, count: i32
 //! ```
 //!
-//! The numbers are big-endian. The stored base offset and leader epoch have no meaning.
+//! The numbers are big-endian. The stored base offset is 0, and the leader epoch has no meaning.
 
 use bytes::Buf;
 
@@ -15,8 +15,10 @@ use bytes::Buf;
 pub struct RecordsHeader {
     /// The compression codec, the type of the timestamps, and the flags of transactions.
     pub attributes: u16,
-    /// The number of records, from 1 to [`RecordsHeader::COUNT_MAX`].
+    /// The number of offsets, from 1 to [`RecordsHeader::COMPACTED_COUNT_MAX`].
     pub count: u32,
+    /// The number of records. It is less than `count` if compaction has removed some.
+    pub present: u32,
     /// The timestamp to which those of the records are relative.
     pub base_timestamp: i64,
     /// The highest timestamp of a record, in milliseconds since the Unix epoch.
@@ -34,11 +36,13 @@ impl RecordsHeader {
     pub const BYTES: usize = 61;
     /// The offset of the attributes, from which on the checksum covers the batch.
     pub const ATTRIBUTES_OFFSET: usize = 21;
-    /// The maximum number of records in a batch.
+    /// The maximum number of records in a producer's batch.
     pub const COUNT_MAX: u32 = (1 << 22) - 1;
+    /// The maximum number of offsets in a compacted batch.
+    pub const COMPACTED_COUNT_MAX: u32 = i32::MAX.cast_unsigned();
 
-    /// Reads the header of a record batch. Returns `None` if it is truncated, or if its count is out
-    /// of range or disagrees with its last offset.
+    /// Reads the header of a record batch. Returns `None` if it is truncated, or if its last offset
+    /// is out of range or too low for its records.
     pub fn read(records: &[u8]) -> Option<RecordsHeader> {
         let mut rest = records.get(RecordsHeader::ATTRIBUTES_OFFSET..RecordsHeader::BYTES)?;
         let (attributes, last_offset_delta) = (rest.get_u16(), rest.get_u32());
@@ -49,9 +53,16 @@ impl RecordsHeader {
             producer: rest.get_i64(),
             producer_epoch: rest.get_i16(),
             base_sequence: rest.get_i32(),
-            count: rest.get_u32(),
+            count: last_offset_delta.checked_add(1)?,
+            present: rest.get_u32(),
         };
-        let is_dense = header.count.checked_sub(1) == Some(last_offset_delta);
-        (is_dense && header.count <= RecordsHeader::COUNT_MAX).then_some(header)
+        [header.present, header.count, RecordsHeader::COMPACTED_COUNT_MAX]
+            .is_sorted()
+            .then_some(header)
+    }
+
+    /// Returns whether the batch has a record at each offset, and no more than a producer may send.
+    pub fn is_dense(&self) -> bool {
+        self.present == self.count && self.count <= RecordsHeader::COUNT_MAX
     }
 }

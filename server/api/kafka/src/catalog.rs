@@ -99,6 +99,14 @@ impl Catalog {
         names
     }
 
+    /// Lists some of the topics that have a record, from the name `first` on. Also returns where the
+    /// list continues.
+    pub(crate) fn recorded_from(&self, first: &str) -> (Vec<String>, Option<String>) {
+        let (logs, next) = Topics::of(&self.service).names_from(&record_log(first));
+        let name = |log: &[u8]| Some(str::from_utf8(log).ok()?.strip_prefix(TOPIC_RECORDS)?.into());
+        (logs.iter().filter_map(|log| name(log)).collect(), next.and_then(|next| name(&next)))
+    }
+
     /// Creates a topic with a new ID, and gives each of its partitions `retention`.
     ///
     /// Requires: the topic is valid, and this node has caught up since the request arrived.

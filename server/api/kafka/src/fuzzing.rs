@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use protocol::{Batch, RecordsHeader, StoredBatch};
-use records::{CheckedBatch, append_for_kafka, find_timestamp, to_native};
+use records::{CheckedBatch, Survivors, append_for_kafka, find_timestamp, to_native};
 use service::simulated::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::sleep;
@@ -72,6 +72,13 @@ fn convert(checked: &[u8]) {
     let found = find_timestamp(&stored, (0, max_timestamp)).expect("the batch is valid");
     assert_eq!(found.map(|(_, timestamp)| timestamp), Some(max_timestamp));
     let native = to_native(stored.clone(), 0..u64::MAX, usize::MAX).expect("the batch is valid");
+    let native = native.batch.expect("the batch has a record");
+    let mut survivors = Survivors::default();
+    survivors.push(&stored, |_| true).expect("the batch is valid");
+    if let Some(compacted) = survivors.finish() {
+        let converted = to_native(compacted, 0..u64::MAX, usize::MAX).map(|it| it.batch);
+        assert_eq!(converted, Ok(Some(native.clone())));
+    }
     assert_eq!(Batch::open(&native.bytes).and_then(|it| it.check()), Ok(()));
     assert_eq!(native.position, stored.position);
     for stored in [stored, native] {

@@ -14,6 +14,7 @@ mod api;
 mod broker;
 mod catalog;
 mod client;
+mod compaction;
 mod connection;
 mod failure;
 mod fetch;

@@ -16,6 +16,8 @@ pub struct Options {
     pub partitions: u32,
     /// The retention of each partition of a topic whose creator sets none.
     pub retention: LogRetention,
+    /// The number of keys that one pass of compaction maps. More keys take further passes.
+    pub compaction_keys_max: usize,
 }
 
 impl Options {
@@ -26,6 +28,8 @@ impl Options {
             creates_topics: true,
             partitions: 1,
             retention: LogRetention::default(),
+            // These fill a hash table of 2^20 buckets, which takes 25 MiB.
+            compaction_keys_max: 7 << 17,
         }
     }
 }

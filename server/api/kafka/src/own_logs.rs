@@ -10,7 +10,10 @@ use protocol::{
     Batch, BatchBuilder, Error, ErrorCode, LogAction, LogRead, LogRequest, LogResponse, LogStart,
     LogWrite,
 };
+use service::topics::{Fetch, PartitionPage, PartitionRead, TopicOp, TopicReply};
 use service::{Api, Handle, LogVersion, Op, OpResult, Output, Service};
+
+use crate::failure::Failure;
 
 /// The messages of a log from some start on.
 #[derive(Clone, Debug)]
@@ -83,6 +86,21 @@ pub(crate) async fn read(
             return Ok(Messages { version: LogVersion { id: page.id, last }, values });
         }
         (read.id, read.start) = (page.id, LogStart::Position(page.next));
+    }
+}
+
+/// Reads the bounds of a log in this node's state, and a page of batches from `offset` on.
+pub(crate) async fn read_partition(
+    handle: &mut Handle,
+    log: &Bytes,
+    offset: Option<u64>,
+    bytes_max: usize,
+) -> Result<PartitionPage, Failure> {
+    let read = PartitionRead { log: log.clone(), offset, bytes_max, timestamp_ms_min: 0 };
+    let fetch = Fetch { partitions: vec![read], bytes_max, is_continued: true };
+    match execute(handle, 0, Op::Topic(TopicOp::Fetch(fetch))).await? {
+        OpResult::Topic(TopicReply::Fetched(mut pages)) => Ok(pages.remove(0)?),
+        other => unreachable!("{other:?} answers a fetch"),
     }
 }
 

@@ -230,6 +230,10 @@ fn check(
         let message = format!("zstd needs version {ZSTD_VERSION} of the produce request");
         return Err(Failure::new(ResponseError::UnsupportedCompressionType, message));
     }
+    if !batch.has_all_keys() && settings.compacts() {
+        let message = "a compacted topic cannot accept a record without a key";
+        return Err(Failure::new(ResponseError::InvalidRecord, message));
+    }
     let now_ms = Topics::of(service).now_ms().cast_signed();
     if settings.uses_append_time() {
         batch.set_append_time(now_ms);

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -11,11 +12,15 @@ use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
 use service::socket::limit_unsent_bytes;
 use service::{Api, ClientCertificate, Service, Source};
 use tls::Arrival;
+use tokio::time::sleep;
 
 use crate::broker::Broker;
+use crate::compaction;
 use crate::connection::{self, Peer};
 use crate::groups::Groups;
 use crate::options::Options;
+
+const START_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The Kafka port of a node. It outlives restarts of the replica.
 pub struct Server {
@@ -38,8 +43,20 @@ impl Server {
         acceptor: Arc<Acceptor>,
     ) -> BoxFuture<'static, ()> {
         // Box the future, so that the transport is compiled in this crate and not in the caller's.
-        let serve = move |incoming, slot| Arc::clone(&self).serve(incoming, slot);
-        Box::pin(async move { acceptor.run(listener, serve).await })
+        let server = Arc::clone(&self);
+        let serve = move |incoming, slot| Arc::clone(&server).serve(incoming, slot);
+        Box::pin(async move {
+            tokio::join!(acceptor.run(listener, serve), self.keep_started());
+        })
+    }
+
+    /// Starts the background work of each new service, even if no client connects.
+    async fn keep_started(&self) {
+        loop {
+            // A node that is not serving has no background work.
+            drop(self.shared());
+            sleep(START_INTERVAL).await;
+        }
     }
 
     /// Returns what the connections of the current service share.
@@ -58,10 +75,11 @@ impl Server {
         let mut closing = service.closing();
         let broker = Broker::new(service, Arc::clone(&self.options));
         let groups = Groups::new(Arc::clone(&broker));
-        let running = Arc::clone(&groups);
+        let (running, compacting) = (Arc::clone(&groups), Arc::clone(&broker));
         tokio::spawn(async move {
             tokio::select! {
                 () = running.run() => {}
+                never = compaction::run(&compacting) => match never {},
                 _ = closed(&mut closing) => {}
             }
         });

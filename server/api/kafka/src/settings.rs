@@ -8,16 +8,19 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::str::FromStr;
 
 use kafka_protocol::ResponseError;
 use protocol::LogRetention;
 
 pub(crate) use self::kind::{Kind, items};
 pub(crate) use self::table::{Definition, Environment};
+use crate::compaction::Policy;
 use crate::failure::Failure;
 
 pub(crate) const RETENTION_MS: &str = "retention.ms";
 pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
+const CLEANUP_POLICY: &str = "cleanup.policy";
 const BATCH_BYTES: &str = "max.message.bytes";
 
 /// The default of `message.timestamp.after.max.ms`.
@@ -69,12 +72,37 @@ impl Settings {
 
     /// Returns the retention of each partition, given the port's default.
     pub(crate) fn retention(&self, default: LogRetention) -> LogRetention {
+        if !self.deletes() {
+            return LogRetention::default();
+        }
         // Kafka's -1 means no limit, which is 0 for a log.
         let limit = |name| self.number(name).map(|it| u64::try_from(it).map_or(0, |it| it.max(1)));
         LogRetention {
             age_ms: limit(RETENTION_MS).unwrap_or(default.age_ms),
             bytes: limit(RETENTION_BYTES).unwrap_or(default.bytes),
         }
+    }
+
+    /// Returns whether the cleanup policy lets retention and `DeleteRecords` discard messages.
+    pub(crate) fn deletes(&self) -> bool {
+        self.0.get(CLEANUP_POLICY).is_none_or(|it| items(it).any(|policy| policy == "delete"))
+    }
+
+    pub(crate) fn compacts(&self) -> bool {
+        self.0.get(CLEANUP_POLICY).is_some_and(|it| items(it).any(|policy| policy == "compact"))
+    }
+
+    /// Returns when the topic is compacted, if it is, and if its record has valid values for that.
+    pub(crate) fn compaction(&self) -> Option<Policy> {
+        self.compacts().then_some(())?;
+        Some(Policy {
+            segment_bytes: self.value("segment.bytes")?,
+            segment_ms: self.value("segment.ms")?,
+            dirty_ratio_min: self.value("min.cleanable.dirty.ratio")?,
+            lag_ms_min: self.value("min.compaction.lag.ms")?,
+            lag_ms_max: self.value("max.compaction.lag.ms")?,
+            tombstone_ms: self.value("delete.retention.ms")?,
+        })
     }
 
     /// Returns the topic's own limit on the size of a batch.
@@ -92,6 +120,15 @@ impl Settings {
         let before = self.number("message.timestamp.before.max.ms").unwrap_or(i64::MAX);
         let after = self.number("message.timestamp.after.max.ms").unwrap_or(AHEAD_MS_MAX);
         now_ms.saturating_sub(before)..=now_ms.saturating_add(after)
+    }
+
+    fn value<T: FromStr>(&self, name: &str) -> Option<T> {
+        self.0
+            .get(name)
+            .map(String::as_str)
+            .or_else(|| Definition::fixed_default(name))?
+            .parse()
+            .ok()
     }
 
     fn number(&self, name: &str) -> Option<i64> {

@@ -19,6 +19,7 @@ pub struct CheckedBatch {
     records_offset: usize,
     header: RecordsHeader,
     timestamps: RangeInclusive<i64>,
+    has_all_keys: bool,
 }
 
 impl CheckedBatch {
@@ -29,10 +30,10 @@ impl CheckedBatch {
         if batch.len() > bytes_max {
             return Err(RecordsError::TooLarge { what: "the batch", bytes_max });
         }
-        let (header, timestamps) = check(batch, bytes_max)?;
+        let (header, timestamps, has_all_keys) = check(batch, bytes_max)?;
         let stored = Batch::of_records(batch, header.count);
         let (records_offset, max_timestamp) = (stored.len() - batch.len(), *timestamps.end());
-        let mut checked = CheckedBatch { stored, records_offset, header, timestamps };
+        let mut checked = CheckedBatch { stored, records_offset, header, timestamps, has_all_keys };
         // Some producers leave the highest timestamp unset, but a search by time relies on it.
         let attributes = header.attributes & !LOG_APPEND_TIME;
         checked.replace_header(RecordsHeader { attributes, max_timestamp, ..header });
@@ -60,6 +61,11 @@ impl CheckedBatch {
         self.timestamps.clone()
     }
 
+    /// Returns whether every record has a key.
+    pub fn has_all_keys(&self) -> bool {
+        self.has_all_keys
+    }
+
     /// Makes consumers see `time_ms` as the timestamp of every record.
     pub fn set_append_time(&mut self, time_ms: i64) {
         let attributes = self.header.attributes | LOG_APPEND_TIME;
@@ -83,14 +89,17 @@ impl CheckedBatch {
     }
 }
 
-/// Returns the header of a valid batch, and the range of its records' own timestamps.
+/// Returns the header of a valid batch, the range of its records' own timestamps, and whether they
+/// all have keys.
 fn check(
     batch: &[u8],
     record_bytes_max: usize,
-) -> Result<(RecordsHeader, RangeInclusive<i64>), RecordsError> {
+) -> Result<(RecordsHeader, RangeInclusive<i64>, bool), RecordsError> {
     frame::verify(batch)?;
     let (header, records) = frame::open(batch)?;
-    if header.attributes & CONTROL != 0 {
+    if !header.is_dense() {
+        return Err(RecordsError::Invalid("its count of records is wrong"));
+    } else if header.attributes & CONTROL != 0 {
         return Err(RecordsError::Invalid("a client must not write a control batch"));
     } else if header.attributes & TRANSACTIONAL != 0 {
         return Err(RecordsError::Transactional);
@@ -98,6 +107,7 @@ fn check(
         return Err(RecordsError::Invalid("its producer has a negative epoch or sequence number"));
     }
     let (mut rest, mut lowest, mut highest) = (&*records, i64::MAX, i64::MIN);
+    let mut has_all_keys = true;
     for index in 0..header.count {
         let record = Record::take(&mut rest)?;
         if record.offset_delta != i64::from(index) {
@@ -107,9 +117,10 @@ fn check(
         }
         let timestamp = header.base_timestamp.wrapping_add(record.timestamp_delta);
         (lowest, highest) = (lowest.min(timestamp), highest.max(timestamp));
+        has_all_keys &= record.key.is_some();
     }
     if rest.is_empty() {
-        Ok((header, lowest..=highest))
+        Ok((header, lowest..=highest, has_all_keys))
     } else {
         Err(RecordsError::Invalid("it has more records than its count"))
     }

@@ -1,9 +1,10 @@
-//! Decompresses the records of a batch, within a limit.
+//! Compresses the records of a batch, and decompresses them within a limit.
 
 use std::borrow::Cow;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use bytes::Buf;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
 use crate::error::RecordsError;
 
@@ -19,18 +20,19 @@ const TOO_LARGE: RecordsError =
     RecordsError::TooLarge { what: "the decompressed batch", bytes_max: DECOMPRESSED_BYTES_MAX };
 
 /// The codec of a record batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Compression {
     /// The records are not compressed.
-    None,
+    #[default]
+    None = 0,
     /// gzip.
-    Gzip,
+    Gzip = 1,
     /// Snappy, as one raw block or in the framing of Java's clients.
-    Snappy,
+    Snappy = 2,
     /// LZ4's frame format.
-    Lz4,
+    Lz4 = 3,
     /// Zstandard.
-    Zstd,
+    Zstd = 4,
 }
 
 impl Compression {
@@ -44,6 +46,25 @@ impl Compression {
             4 => Compression::Zstd,
             _ => return Err(RecordsError::Invalid("its compression codec is unknown")),
         })
+    }
+
+    /// Appends the compressed `records` to `out`.
+    pub(crate) fn compress(self, records: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+        match self {
+            Compression::None => out.write_all(records),
+            Compression::Gzip => {
+                let mut encoder =
+                    flate2::write::GzEncoder::new(out, flate2::Compression::default());
+                encoder.write_all(records).and_then(|()| encoder.try_finish())
+            }
+            Compression::Snappy => out.write_all(&snap::raw::Encoder::new().compress_vec(records)?),
+            Compression::Lz4 => {
+                let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+                let mut encoder = FrameEncoder::with_frame_info(frame, out);
+                encoder.write_all(records).and_then(|()| Ok(encoder.try_finish()?))
+            }
+            Compression::Zstd => out.write_all(&zstd::bulk::compress(records, 0)?),
+        }
     }
 
     pub(crate) fn decompress(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, RecordsError> {

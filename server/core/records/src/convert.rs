@@ -1,46 +1,64 @@
 //! Converts stored batches for the readers of the other API.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
-use protocol::{Batch, BatchBuilder, BatchError, Metadata, NewMessage, RecordsHeader, StoredBatch};
+use protocol::{
+    Batch, BatchBuilder, BatchError, Metadata, NewMessage, PlacedSpan, RecordsHeader, StoredBatch,
+};
 
 use crate::error::RecordsError;
 use crate::frame::{self, LOG_APPEND_TIME};
-use crate::record::{Record, put_record};
+use crate::record::{put_native_body, put_record};
+use crate::stored::{Place, for_each_record};
+
+/// An upper bound on the size of an encoded span.
+const SPAN_BYTES_MAX: usize = 30;
+
+/// The first messages of a stored batch, for a native reader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Converted {
+    /// The messages, unless compaction has removed all that were wanted.
+    pub batch: Option<StoredBatch>,
+    /// The position from which the stored batch continues, or else the one after it.
+    pub next: u64,
+}
 
 /// Returns the first records at `positions` of a [record batch](Batch::records) as a native batch:
-/// at least one, and no further one that would exceed `bytes_max`. A null value becomes empty.
-/// Returns a native batch whole.
-///
-/// Requires: the batch has a record at `positions`.
+/// at least one if there is one, and no further one that would exceed `bytes_max`. A null value
+/// becomes empty. Returns a native batch whole.
 pub fn to_native(
     stored: StoredBatch,
     positions: Range<u64>,
     bytes_max: usize,
-) -> Result<StoredBatch, RecordsError> {
+) -> Result<Converted, RecordsError> {
+    let mut next = stored.position.saturating_add(1);
     if !Batch::has_records(&stored.bytes) {
-        return Ok(stored);
+        return Ok(Converted { batch: Some(stored), next });
     }
-    let batch = Batch::open(&stored.bytes)?;
-    let (_, records) = frame::open(batch.records().ok_or(BatchError::Version)?)?;
-    let first = stored.position.saturating_sub(batch.summary().extent);
-    let (mut rest, mut last) = (&*records, first);
-    let mut builder = BatchBuilder::with_capacity(records.len().min(bytes_max));
-    for position in (first..=stored.position).take_while(|it| *it < positions.end) {
-        let record = Record::take(&mut rest)?;
+    let mut builder = BatchBuilder::with_capacity(stored.bytes.len().min(bytes_max));
+    let mut spans = Vec::new();
+    for_each_record(&stored, |Place { position, time_ms, .. }, _, record| {
         if position < positions.start {
-            continue;
+            return ControlFlow::Continue(());
         }
-        if builder.count() > 0 && builder.bytes() + record.bytes > bytes_max {
-            break;
+        let bytes = builder.bytes() + spans.len() * SPAN_BYTES_MAX + record.bytes;
+        if position >= positions.end || builder.count() > 0 && bytes > bytes_max {
+            next = position;
+            return ControlFlow::Break(());
         }
         let message = record.key.into_iter().fold(NewMessage::default(), NewMessage::key);
         let message = record.headers().fold(message, |it, (name, value)| it.header(name, value));
         builder.push(&WithValue(message, record.value.unwrap_or_default()));
-        last = position;
-    }
-    let bytes = builder.finish().ok_or(BatchError::Spans)?;
-    Ok(StoredBatch { position: last, time_ms: stored.time_ms, bytes })
+        PlacedSpan { position, time_ms, count: 1 }.push_to(&mut spans);
+        ControlFlow::Continue(())
+    })?;
+    let batch = spans.last().zip(builder.finish_in(&spans));
+    let batch = batch.map(|(last, bytes)| StoredBatch {
+        position: last.position,
+        time_ms: last.time_ms,
+        bytes,
+    });
+    Ok(Converted { batch, next })
 }
 
 /// Appends a stored batch of either kind to `out` as a record batch that begins at `offset`. The
@@ -65,20 +83,19 @@ pub fn find_timestamp(
     stored: &StoredBatch,
     (index_min, timestamp_min): (u64, i64),
 ) -> Result<Option<(u64, i64)>, RecordsError> {
-    let mut batch = Vec::new();
-    append_for_kafka(stored, 0, &mut batch)?;
-    if RecordsHeader::read(&batch).is_some_and(|it| it.max_timestamp < timestamp_min) {
+    let header = Batch::open(&stored.bytes)?.records().and_then(RecordsHeader::read);
+    if header.map_or(stored.time_ms.cast_signed(), |it| it.max_timestamp) < timestamp_min {
         return Ok(None);
     }
-    let (header, records) = frame::open(&batch)?;
-    let mut rest = &*records;
-    for index in 0..u64::from(header.count) {
-        let timestamp = frame::timestamp(&header, Record::take(&mut rest)?.timestamp_delta);
-        if index >= index_min && timestamp >= timestamp_min {
-            return Ok(Some((index, timestamp)));
+    let mut found = None;
+    for_each_record(stored, |Place { index, .. }, timestamp, _| {
+        if index < index_min || timestamp < timestamp_min {
+            return ControlFlow::Continue(());
         }
-    }
-    Ok(None)
+        found = Some((index, timestamp));
+        ControlFlow::Break(())
+    })?;
+    Ok(found)
 }
 
 fn append_native(
@@ -95,7 +112,8 @@ fn append_native(
         let part = |range: Range<usize>| bytes.get(range).unwrap_or_default();
         let time = message.time_ms.cast_signed();
         let deltas = (time.wrapping_sub(*base_timestamp.get_or_insert(time)), count.into());
-        put_record(out, deltas, Metadata::open(part(message.metadata))?, part(message.value));
+        let metadata = Metadata::open(part(message.metadata))?;
+        put_record(out, deltas, |out| put_native_body(out, metadata, part(message.value)));
         count += 1;
     }
     let base_timestamp = base_timestamp.unwrap_or(timestamp);
@@ -103,6 +121,7 @@ fn append_native(
         // The attribute would hide the different times in a merged batch of release 0.1.6.
         attributes: if base_timestamp == timestamp { LOG_APPEND_TIME } else { 0 },
         count,
+        present: count,
         base_timestamp,
         max_timestamp: timestamp,
         producer: -1,

@@ -75,7 +75,7 @@ pub(crate) fn seal(batch: &mut [u8], header: &RecordsHeader) {
     out.put_i64(header.producer);
     out.put_i16(header.producer_epoch);
     out.put_i32(header.base_sequence);
-    out.put_u32(header.count);
+    out.put_u32(header.present);
     let checksum = checksum(batch);
     batch.split_at_mut(CHECKSUM_OFFSET).1.put_u32(checksum);
 }

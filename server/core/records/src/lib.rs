@@ -1,10 +1,11 @@
 //! Kafka's record batches, which a log [stores unchanged](protocol::Batch::records).
 //!
 //! This crate checks a producer's batch before it is proposed, because one malformed batch would stop
-//! every consumer. It also converts in both directions, so that each API reads what the other wrote.
-//! It performs no I/O.
+//! every consumer. It also converts in both directions, so that each API reads what the other wrote,
+//! and it rewrites batches for compaction. It performs no I/O.
 //!
-//! Invariant: no input makes this crate hold more than [`DECOMPRESSED_BYTES_MAX`] of records.
+//! Invariant: no input makes this crate hold more than [`DECOMPRESSED_BYTES_MAX`] of records for
+//! one batch.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -14,8 +15,11 @@ mod convert;
 mod error;
 mod frame;
 mod record;
+mod stored;
+mod survivors;
 
 pub use self::checked::CheckedBatch;
 pub use self::compression::{Compression, DECOMPRESSED_BYTES_MAX};
-pub use self::convert::{append_for_kafka, find_timestamp, to_native};
+pub use self::convert::{Converted, append_for_kafka, find_timestamp, to_native};
 pub use self::error::RecordsError;
+pub use self::survivors::{Keyed, Survivors, for_each_keyed, skip_offsets};

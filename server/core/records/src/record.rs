@@ -23,6 +23,8 @@ pub(crate) struct Record<'a> {
     pub(crate) value: Option<&'a [u8]>,
     /// The size of the record without its length.
     pub(crate) bytes: usize,
+    /// The encoded key, value and headers.
+    pub(crate) body: &'a [u8],
     /// The encoded headers, which are valid.
     headers: &'a [u8],
 }
@@ -35,13 +37,14 @@ impl<'a> Record<'a> {
         let bytes = rest.len();
         rest.split_off_first().ok_or(MALFORMED)?;
         let (timestamp_delta, offset_delta) = (take_number(&mut rest)?, take_int(&mut rest)?);
+        let body = rest;
         let (key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
         let count = u32::try_from(take_int(&mut rest)?).map_err(|_| MALFORMED)?;
         let headers = rest;
         for _ in 0..count {
             take_header(&mut rest)?;
         }
-        let record = Record { timestamp_delta, offset_delta, key, value, bytes, headers };
+        let record = Record { timestamp_delta, offset_delta, key, value, bytes, body, headers };
         if rest.is_empty() { Ok(record) } else { Err(MALFORMED) }
     }
 
@@ -52,17 +55,25 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Appends the record for a native message.
+/// Appends a record. `put_body` appends its key, its value and its headers.
 pub(crate) fn put_record(
     out: &mut Vec<u8>,
     (timestamp_delta, offset_delta): (i64, i64),
-    metadata: Metadata<'_>,
-    value: &[u8],
+    put_body: impl FnOnce(&mut Vec<u8>),
 ) {
     let start = out.len();
     out.push(0);
     put_number(out, timestamp_delta);
     put_number(out, offset_delta);
+    put_body(out);
+    let end = out.len();
+    put_length(out, end - start);
+    let length_bytes = out.len() - end;
+    out.split_at_mut(start).1.rotate_right(length_bytes);
+}
+
+/// Appends the key, the value and the headers of a native message.
+pub(crate) fn put_native_body(out: &mut Vec<u8>, metadata: Metadata<'_>, value: &[u8]) {
     match metadata.key() {
         Some(key) => put_bytes(out, key),
         None => put_number(out, -1),
@@ -73,10 +84,6 @@ pub(crate) fn put_record(
         put_bytes(out, name.as_bytes());
         put_bytes(out, value);
     }
-    let end = out.len();
-    put_length(out, end - start);
-    let length_bytes = out.len() - end;
-    out.split_at_mut(start).1.rotate_right(length_bytes);
 }
 
 fn take_header<'a>(rest: &mut &'a [u8]) -> Result<(&'a str, &'a [u8]), RecordsError> {

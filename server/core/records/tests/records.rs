@@ -10,7 +10,8 @@ use protocol::{
     Batch, BatchBuilder, Metadata, NewMessage, RecordsHeader, StoredBatch, merge_batches,
 };
 use records::{
-    CheckedBatch, DECOMPRESSED_BYTES_MAX, RecordsError, append_for_kafka, find_timestamp, to_native,
+    CheckedBatch, DECOMPRESSED_BYTES_MAX, RecordsError, Survivors, append_for_kafka,
+    find_timestamp, skip_offsets, to_native,
 };
 
 const VALUE_BYTES_MAX: usize = 1 << 20;
@@ -100,6 +101,26 @@ fn values(batch: &StoredBatch) -> Vec<(u64, Vec<u8>)> {
     std::iter::from_fn(next).map(|it| (it.position, batch.bytes[it.value].to_vec())).collect()
 }
 
+fn for_native(stored: &StoredBatch) -> StoredBatch {
+    to_native(stored.clone(), 0..u64::MAX, usize::MAX).unwrap().batch.unwrap()
+}
+
+/// Compacts two batches of five records, at the positions 11 to 15 and 31 to 35. Each record's key
+/// and value are its offset.
+fn compacted((attributes, compress): (u16, Compress), kept: &[u8]) -> StoredBatch {
+    let mut survivors = Survivors::default();
+    for (first, position) in [(0, 15), (5, 35)] {
+        let records = (0..5_u8).flat_map(|index| {
+            let (delta, text) = (number(index.into()), sized(&[first + index]));
+            sized(&[vec![0], delta.clone(), delta, text.clone(), text, vec![0]].concat())
+        });
+        let sent = batch(attributes, 5, &compress(&records.collect::<Vec<_>>()));
+        let stored = StoredBatch { time_ms: position, ..store(&sent, position) };
+        survivors.push(&stored, |it| kept.contains(&it.key[0])).unwrap();
+    }
+    survivors.finish().unwrap()
+}
+
 fn for_kafka(stored: &StoredBatch, offset: u64) -> Vec<u8> {
     let mut out = Vec::new();
     append_for_kafka(stored, offset, &mut out).unwrap();
@@ -114,7 +135,7 @@ fn batch_of_each_codec_is_stored_unchanged_and_readable_natively() {
         let stored = store(&sent, 11);
         assert_eq!(stored.bytes, [&[1, 2, 1, 0, 2, 0], &sent[..]].concat());
         assert_eq!(for_kafka(&stored, 5), [&[0, 0, 0, 0, 0, 0, 0, 5], &sent[8..]].concat());
-        let native = to_native(stored.clone(), 0..u64::MAX, usize::MAX).unwrap();
+        let native = for_native(&stored);
         assert_eq!(values(&native), [(10, b"first".to_vec()), (11, vec![7; 300])]);
     }
 }
@@ -218,13 +239,13 @@ fn conversion_takes_the_wanted_positions_that_fit_but_at_least_one() {
     let records: Vec<_> = (0..10).flat_map(|offset| record(offset, 0, &[7; 100])).collect();
     let stored = store(&batch(0, 10, &records), 29);
     let positions = |wanted, bytes_max| -> Vec<u64> {
-        values(&to_native(stored.clone(), wanted, bytes_max).unwrap())
+        values(&to_native(stored.clone(), wanted, bytes_max).unwrap().batch.unwrap())
             .into_iter()
             .map(|it| it.0)
             .collect()
     };
     assert_eq!(positions(22..25, usize::MAX), [22, 23, 24]);
-    assert_eq!(positions(0..99, 350), [20, 21, 22]);
+    assert_eq!(positions(0..99, 380), [20, 21, 22]);
     assert_eq!(positions(29..99, 0), [29]);
 }
 
@@ -238,13 +259,13 @@ fn native_messages_survive_a_round_trip_with_their_keys_and_headers() {
     let converted = for_kafka(&native, 0);
     let first = "1e000000026b027604026e0231026e00";
     assert_eq!(HEXLOWER.encode(&converted[RecordsHeader::BYTES..][..16]), first);
-    assert_eq!(to_native(store(&converted, 3), 0..u64::MAX, usize::MAX), Ok(native));
+    assert_eq!(for_native(&store(&converted, 3)), native);
 }
 
 #[test]
 fn null_value_and_null_header_are_empty_for_a_native_reader() {
     let sent = batch(0, 1, &sized(&[0, 0, 0, 2, b'k', 1, 2, 2, b'n', 1]));
-    let native = to_native(store(&sent, 1), 0..2, usize::MAX).unwrap();
+    let native = for_native(&store(&sent, 1));
     let message =
         Batch::open(&native.bytes).unwrap().messages(1, 7).next(&native.bytes).unwrap().unwrap();
     let metadata = Metadata::open(&native.bytes[message.metadata]).unwrap();
@@ -270,4 +291,58 @@ fn stored_records_are_never_decoded_as_native_messages() {
     assert!(batch.check().is_err() && batch.messages(1, 1).next(&stored.bytes).is_err());
     assert!(merge_batches(&[(1, 1, &stored.bytes)]).is_err());
     assert!(Batch::open(&Batch::of_records(batch.records().unwrap(), 2)).is_err());
+}
+
+#[test]
+fn compacted_batch_keeps_its_codec_and_the_places_of_its_records() {
+    for codec in CODECS {
+        let stored = compacted(codec, &[1, 3, 7]);
+        let header = RecordsHeader::read(&for_kafka(&stored, 0)).unwrap();
+        assert_eq!((header.attributes, header.count, header.present), (codec.0, 10, 3));
+        assert_eq!((stored.position, stored.time_ms), (35, 35));
+        let native = for_native(&stored);
+        assert_eq!(values(&native), [(12, vec![1]), (14, vec![3]), (33, vec![7])]);
+        let spans = Batch::open(&native.bytes).unwrap().placed_spans(33, native.time_ms);
+        assert_eq!(spans.map(|it| it.time_ms).collect::<Vec<_>>(), [15, 15, 35]);
+        let found = |index| find_timestamp(&stored, (index, BASE_TIMESTAMP + 2)).unwrap();
+        assert_eq!([0, 4, 8].map(found), [Some((3, 1_003)), Some((7, 1_002)), None]);
+    }
+}
+
+#[test]
+fn compacted_batch_has_golden_bytes() {
+    let expected = [
+        "010202170214000800",
+        "000000000000000000000043ffffffff021c713181000000000009",
+        "00000000000003e900000000000003eaffffffffffffffffffffffffffff00000002",
+        "100000020201020100",
+        "1000020e0207020700",
+    ];
+    assert_eq!(HEXLOWER.encode(&compacted(CODECS[0], &[1, 7]).bytes), expected.concat());
+}
+
+#[test]
+fn conversion_of_removed_messages_says_where_the_next_one_is() {
+    let convert = |kept, wanted| {
+        let converted = to_native(compacted(CODECS[1], kept), wanted, usize::MAX).unwrap();
+        (converted.batch.map(|it| it.position), converted.next)
+    };
+    assert_eq!(convert(&[1, 7], 13..20), (None, 33));
+    assert_eq!(convert(&[1, 7], 13..99), (Some(33), 36));
+    assert_eq!(convert(&[], 0..99), (None, 36));
+}
+
+#[test]
+fn skipping_offsets_leaves_the_later_ones() {
+    let rest = skip_offsets(&compacted(CODECS[4], &[1, 7]), 5).unwrap();
+    let summary = Batch::open(&rest.bytes).unwrap().summary();
+    assert_eq!((summary.count, rest.position - summary.extent), (5, 31));
+    assert_eq!(values(&for_native(&rest)), [(33, vec![7])]);
+    assert_eq!(find_timestamp(&rest, (0, 0)), Ok(Some((2, 1_002))));
+}
+
+#[test]
+fn producer_cannot_send_a_compacted_batch() {
+    let sent = for_kafka(&compacted(CODECS[0], &[0, 1]), 0);
+    assert_eq!(check(&sent), Err(RecordsError::Invalid("its count of records is wrong")));
 }

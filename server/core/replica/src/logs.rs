@@ -52,6 +52,8 @@ pub(crate) struct LogUpkeep {
     last_released: Bytes,
     /// The state's revision at each recent round, and at the last one before [`HOLD_US`].
     revisions: VecDeque<(Micros, u64)>,
+    /// The hold of the last round, while this node leads.
+    last_hold: Option<LogHold>,
     sweep: Sweep,
 }
 
@@ -68,9 +70,9 @@ struct Sweep {
 impl LogUpkeep {
     /// Creates the component for a node whose entries hold at most `entry_bytes_max` bytes.
     pub(crate) fn new(entry_bytes_max: usize) -> LogUpkeep {
-        let (proposed, last_timer, last_released, revisions, sweep) = Default::default();
+        let (proposed, last_timer, last_released, revisions, last_hold, sweep) = Default::default();
         let merges = Merges::new(entry_bytes_max);
-        LogUpkeep { merges, proposed, last_timer, last_released, revisions, sweep }
+        LogUpkeep { merges, proposed, last_timer, last_released, revisions, last_hold, sweep }
     }
 
     /// Returns the commands that are due. The caller must propose them, and then call
@@ -85,6 +87,7 @@ impl LogUpkeep {
         if !cx.raft.is_leader_ready() || !cx.is_running() {
             self.merges.abandon();
             self.revisions.clear();
+            self.last_hold = None;
             return Vec::new();
         }
         if self.proposed.is_some_and(|(term, index)| term == cx.raft.term() && index > applied) {
@@ -98,6 +101,7 @@ impl LogUpkeep {
             due.push(trim);
         }
         let (hold, mut batches) = (self.hold(&state, cx.now, conditions), 0);
+        self.last_hold = Some(hold);
         for (log, release, extents) in
             state.log_releases(hold, &self.last_released).take(ROUND_LOGS_MAX)
         {
@@ -110,6 +114,10 @@ impl LogUpkeep {
         }
         self.sweep.advance(&state, cx.now, now_ms, &mut due);
         due
+    }
+
+    pub(crate) fn last_hold(&self) -> Option<LogHold> {
+        self.last_hold
     }
 
     /// Records that the commands of a round are in the log, or have been rejected.

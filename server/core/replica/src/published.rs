@@ -7,9 +7,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use raft::{LogId, Raft};
-use state::State;
 use state::mutant::{self, Mutant};
+use state::{LogHold, State};
 
 use self::audit::AuthenticationAudit;
 use crate::freshness::Floors;
@@ -45,6 +46,8 @@ pub struct Signals {
     /// The highest feature level that the cluster may reach without an upgrade. `u16::MAX` while
     /// this node cannot tell.
     pub reachable_level: Arc<AtomicU16>,
+    /// What backups still need of the logs. Only the leader knows.
+    pub log_hold: Arc<Mutex<Option<LogHold>>>,
 }
 
 impl Signals {
@@ -119,6 +122,10 @@ impl Published {
         self.signals.timeout_rise_us.store(timing.rise_us, Ordering::Relaxed);
         // A client has other nodes to try, so a long election timeout does not raise this limit.
         self.signals.latency_us.store(timing.latency_us.min(LATENCY_US_MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_log_hold(&self, hold: Option<LogHold>) {
+        *self.signals.log_hold.lock() = hold;
     }
 
     /// Whether the state held an unfinished restore or import when permissions were last published.

@@ -69,7 +69,7 @@ pub use self::limits::{
 pub use self::queue::ClientQueue;
 pub use self::service::log_survey::{LogSummary, LogSurvey};
 pub use self::service::retry::{RETRY_INTERVAL, Retry};
-pub use self::service::topics::{LogVersion, Topics};
+pub use self::service::topics::{CompactionSurvey, LogVersion, Topics};
 pub use self::service::znodes::{ZnodeStats, Znodes};
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::watch::MatchPass;

@@ -24,7 +24,7 @@ mod reserved_keys;
 
 pub(crate) use bulk::plan_bulk;
 pub(crate) use kv::{KvPlan, plan_kv};
-pub(crate) use log::{compared_log, plan_log, plan_produce};
+pub(crate) use log::{compared_log, encode_partition_write, plan_log};
 use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::{hide_reserved_keys, hide_unless_backup};
 

@@ -115,8 +115,8 @@ pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
 pub use log_view::{BatchRef, LogView, Loss, PrefixReader, log_name_id, log_tail_keys};
 pub use logs::{
-    BatchInfo, BatchRead, InvalidExtent, LogHold, LogValue, LogValueRead, PackTask, StoredLog,
-    ValueContent, fits_extent,
+    BatchInfo, BatchRead, ExtentInfo, InvalidExtent, LogCompaction, LogHold, LogValue,
+    LogValueRead, PackTask, StoredLog, ValueContent, fits_extent, is_within_limits,
 };
 pub use machine::{
     ApplyError, CursorAdvance, DeletedLog, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask,
@@ -128,9 +128,10 @@ pub use metadata::{
 #[doc(hidden)]
 pub use mutant;
 pub use operation::{
-    ConditionRef, LocatedOperation, LogOpcode, LogOperation, OPERATION_HEADER_BYTES, Operation,
-    OperationWriter, Operations, PageCheck, TRANSACTION_DEPTH_MAX, encode_log_write,
-    encode_operations, encode_records_append,
+    CompactionStep, ConditionRef, LocatedOperation, LogOpcode, LogOperation,
+    OPERATION_HEADER_BYTES, Operation, OperationWriter, Operations, PageCheck,
+    TRANSACTION_DEPTH_MAX, encode_compaction_step, encode_log_write, encode_operations,
+    encode_records_append,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED, TreeOutcome};
 pub use quota::{Amount, QuotaUse, decode_quota, quota_key, quota_scope_problem, quota_value};

@@ -20,6 +20,7 @@ use crate::store::Store;
 use crate::value::{Stored, ValueRef};
 
 mod batch_keys;
+mod compaction;
 mod offsets;
 mod progress;
 
@@ -242,7 +243,7 @@ impl<'a> LogView<'a> {
             first: first.map_or(0, |batch| batch.seek(self.head.floor).0),
             last: self.last(),
             messages: self.count_from(0),
-            bytes: first.zip(self.last_batch()).map_or(0, |(a, b)| b.mark.bytes_since(&a.mark)),
+            bytes: first.zip(self.last_batch()).map_or(0, |(a, b)| self.bytes_from(&a, &b)),
             retention: self.head.retention,
             is_restoring: self.head.is_restoring,
             producers: self.count_cursors(CursorKind::Producer),
@@ -380,7 +381,15 @@ impl<'a> LogView<'a> {
         let bytes_max = self.head.retention.bytes;
         bytes_max == 0
             || first.position == last.position
-            || last.mark.bytes_since(&first.mark) <= bytes_max
+            || self.bytes_from(first, last) <= bytes_max
+    }
+
+    /// Returns the size of the batches from `first` to the log's `last` one.
+    fn bytes_from(&self, first: &BatchRef<'_>, last: &BatchRef<'_>) -> u64 {
+        match self.stored.filter(|log| log.is_compacted() && first.extent.is_some()) {
+            Some(log) => log.extents.bytes_from(log.extents.index_from(first.position)),
+            None => last.mark.bytes_since(&first.mark),
+        }
     }
 
     /// Counts the retained messages from `position` on.

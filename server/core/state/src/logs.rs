@@ -27,6 +27,7 @@ use crate::quota::{Amount, QuotaUsage};
 use crate::self_check::CheckStatus;
 use crate::value::ValueRef;
 
+mod compaction;
 mod edit;
 mod extent;
 mod extent_list;
@@ -39,10 +40,9 @@ mod release;
 mod stored;
 mod totals;
 
-pub use extent::{BatchInfo, fits_extent};
-pub(crate) use extent::{
-    EXTENT_BATCHES_MAX, Extent, LARGE_BATCH_BYTES, NewBatch, is_within_limits,
-};
+pub use compaction::{ExtentInfo, LogCompaction};
+pub use extent::{BatchInfo, fits_extent, is_within_limits};
+pub(crate) use extent::{EXTENT_BATCHES_MAX, Extent, LARGE_BATCH_BYTES, NewBatch};
 pub(crate) use log::{Log, Producer};
 pub use packed::{BatchRead, InvalidExtent, LogValue, ValueContent};
 pub use packing::{LogValueRead, PackTask};
@@ -143,12 +143,14 @@ impl Logs {
             (LogsRecord::Log(log), _) if last.is_none_or(|last| last.key() < log.key()) => {
                 log.key()
             }
+            (LogsRecord::Compaction(_), Some(log)) if log.accepts_compaction() => log.key(),
             (LogsRecord::Producer(it), Some(log)) if log.accepts_producer(it) => log.key(),
             (LogsRecord::Extent(it), Some(log)) if log.accepts_extent(it, revision) => log.key(),
             _ => return Err(OUT_OF_ORDER),
         };
         match record {
             LogsRecord::Log(log) => self.insert(Arc::new(*log)),
+            LogsRecord::Compaction(progress) => _ = self.set_compaction(&key, Some(progress)),
             LogsRecord::Producer(producer) => {
                 self.set_producer(&key, producer.cursor.epoch, Some(*producer));
             }

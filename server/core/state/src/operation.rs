@@ -25,7 +25,9 @@ mod writer;
 
 pub(crate) use append::{joined, position_of, prefix_of};
 pub use log::{LogOpcode, LogOperation};
-pub use log_writer::{encode_log_write, encode_records_append};
+pub use log_writer::{
+    CompactionStep, encode_compaction_step, encode_log_write, encode_records_append,
+};
 pub use page_check::PageCheck;
 pub(crate) use page_check::PageTerms;
 use parts::Parts;

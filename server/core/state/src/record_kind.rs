@@ -25,8 +25,9 @@ pub(crate) enum Kind {
     ChangeBlock = 14,
     /// The location of a [run](crate::feed::run) in this node's log. Only a checkpoint has these.
     Run = 15,
-    /// A [log](crate::logs). Its producers without a name and its extents follow.
+    /// A [log](crate::logs). Its compaction, its producers without a name and its extents follow.
     Log = 16,
     Producer = 17,
     Extent = 18,
+    Compaction = 19,
 }

@@ -1,5 +1,7 @@
 //! The types of settings, and the parsing of their values.
 
+use std::collections::BTreeSet;
+
 /// The type of a setting, with the values that Kafka allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -59,9 +61,8 @@ impl Kind {
                 )
             }
             Kind::List => {
-                let mut items: Vec<_> = items(text).collect();
-                items.dedup();
-                return Ok(items.join(","));
+                let mut seen = BTreeSet::new();
+                return Ok(items(text).filter(|it| seen.insert(*it)).collect::<Vec<_>>().join(","));
             }
         };
         value.ok_or_else(|| format!("the value must be {expected}, not `{text}`"))

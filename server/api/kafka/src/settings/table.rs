@@ -3,7 +3,7 @@
 use protocol::LogRetention;
 
 use super::kind::Kind::{self, Boolean, Choice, Int, List, Long, Ratio};
-use super::{AHEAD_MS_MAX, BATCH_BYTES, RETENTION_BYTES, RETENTION_MS};
+use super::{AHEAD_MS_MAX, BATCH_BYTES, CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS, items};
 use crate::failure::Failure;
 
 const INT_MAX: i32 = i32::MAX;
@@ -41,6 +41,7 @@ enum Rule {
     Any(&'static str),
     /// Only the default is accepted. The second text is the reason.
     Only(&'static str, &'static str),
+    Policy,
     RetentionMs,
     RetentionBytes,
     AheadMs,
@@ -64,10 +65,17 @@ const TABLE: [(&str, &str, Kind, Rule); 37] = {
             Long(0), Any(NEVER)),
         ("message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms",
             Long(0), Rule::AheadMs),
+        (CLEANUP_POLICY, "log.cleanup.policy", List, Rule::Policy),
+        ("delete.retention.ms", "log.cleaner.delete.retention.ms", Long(0), Any("86400000")),
+        ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms", Long(1), Any(NEVER)),
+        ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio", Ratio, Any("0.5")),
+        ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms", Long(0), Any("0")),
+
+        // A log has no segments, but compaction waits for as long as it would for Kafka's active one.
+        ("segment.bytes", "log.segment.bytes", Int(1 << 20, INT_MAX), Any("1073741824")),
+        ("segment.ms", "log.roll.ms", Long(1), Any("604800000")),
 
         // Accepted with the values that describe what a log does anyway.
-        ("cleanup.policy", "log.cleanup.policy", List,
-            Only("delete", "compaction is not supported")),
         ("compression.type", "compression.type",
             Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
             Only("producer", "batches are stored as their producer has compressed them")),
@@ -88,16 +96,10 @@ const TABLE: [(&str, &str, Kind, Rule); 37] = {
         ("flush.ms", "log.flush.interval.ms", Long(0), Any(NEVER)),
         ("index.interval.bytes", "log.index.interval.bytes", Int(0, INT_MAX), Any("4096")),
         ("preallocate", "log.preallocate", Boolean, Any("false")),
-        ("segment.bytes", "log.segment.bytes", Int(1 << 20, INT_MAX), Any("1073741824")),
         ("segment.index.bytes", "log.index.size.max.bytes", Int(4, INT_MAX), Any("10485760")),
         ("segment.jitter.ms", "log.roll.jitter.ms", Long(0), Any("0")),
-        ("segment.ms", "log.roll.ms", Long(1), Any("604800000")),
 
-        // In Kafka too, these have no effect without compaction, recompression or tiered storage.
-        ("delete.retention.ms", "log.cleaner.delete.retention.ms", Long(0), Any("86400000")),
-        ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms", Long(1), Any(NEVER)),
-        ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio", Ratio, Any("0.5")),
-        ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms", Long(0), Any("0")),
+        // In Kafka too, these have no effect without recompression or tiered storage.
         ("compression.gzip.level", "compression.gzip.level", Int(-1, 9), Any("-1")),
         ("compression.lz4.level", "compression.lz4.level", Int(1, 17), Any("9")),
         ("compression.zstd.level", "compression.zstd.level", Int(-131_072, 22), Any("3")),
@@ -128,12 +130,19 @@ impl Definition {
     pub(crate) fn default(&self, environment: &Environment) -> String {
         match self.rule {
             Rule::Any(value) | Rule::Only(value, _) => value.to_owned(),
+            Rule::Policy => "delete".to_owned(),
             Rule::RetentionMs => limit_text(environment.retention.age_ms),
             Rule::RetentionBytes => limit_text(environment.retention.bytes),
             Rule::AheadMs => AHEAD_MS_MAX.to_string(),
             Rule::BatchBytes | Rule::RecordBytes => environment.batch_bytes_max.to_string(),
             Rule::Quorum => environment.quorum().to_string(),
         }
+    }
+
+    /// Returns the default of a setting that does not depend on the environment.
+    pub(super) fn fixed_default(name: &str) -> Option<&'static str> {
+        let (.., rule) = TABLE.iter().find(|(own, ..)| *own == name)?;
+        if let Rule::Any(value) = rule { Some(value) } else { None }
     }
 
     /// Returns the value that applies to a topic with the value `stored`.
@@ -161,6 +170,9 @@ impl Definition {
             Rule::Only(only, reason) if value != only => {
                 Some(format!("{reason}, so the value must be `{only}`, not `{value}`"))
             }
+            Rule::Policy if !items(value).all(|it| ["compact", "delete"].contains(&it)) => {
+                Some(format!("the policies are `compact` and `delete`, not `{value}`"))
+            }
             Rule::RecordBytes if number != bytes_max && value != KAFKA_RECORD_BYTES.to_string() => {
                 Some(format!(
                     "the limit is {bytes_max} bytes for all topics, not {value}; it follows \
@@ -174,6 +186,7 @@ impl Definition {
             )),
             Rule::Any(_)
             | Rule::Only(..)
+            | Rule::Policy
             | Rule::RetentionMs
             | Rule::RetentionBytes
             | Rule::AheadMs

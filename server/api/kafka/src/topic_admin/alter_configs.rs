@@ -158,8 +158,8 @@ impl Alteration {
             edit.apply(&setting, &mut settings, environment)?;
         }
         // A limit without an edit stays as each log has it, even if a native call has changed it.
-        let is_changed =
-            |name| self.resets_others || self.edits.iter().any(|it| it.name.as_str() == name);
+        let changes_all = self.resets_others || settings.deletes() != topic.settings.deletes();
+        let is_changed = |name| changes_all || self.edits.iter().any(|it| it.name.as_str() == name);
         let retention = settings.retention(environment.retention);
         let change = RetentionChange {
             age_ms: is_changed(RETENTION_MS).then_some(retention.age_ms),

@@ -11,8 +11,8 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use protocol::{Batch, LogAction, LogWrite, StoredBatch};
 use records::RecordsError;
-use service::topics::{Fetch, PartitionPage, PartitionRead, Refusal, TopicOp, TopicReply, Verb};
-use service::{Api, Op, OpResult, Service};
+use service::topics::{PartitionPage, Refusal, Verb};
+use service::{Api, Service};
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -37,6 +37,11 @@ pub(super) async fn delete_records(
         let mut trims = Vec::new();
         for wanted in wanted.partitions {
             let log = client.partition(&topic, wanted.partition_index, [Verb::Manage]).await;
+            let log = log.and_then(|log| {
+                let message = "the topic's cleanup.policy does not include `delete`";
+                let deletes = topic.as_ref().is_ok_and(|topic| topic.settings.deletes());
+                deletes.then_some(log).ok_or(Failure::new(ResponseError::PolicyViolation, message))
+            });
             trims.push((wanted.partition_index, log, wanted.offset));
         }
         let results = stream::iter(trims).map(|it| trim_partition(&service, it));
@@ -89,14 +94,7 @@ async fn read(
     log: &Bytes,
     offset: Option<u64>,
 ) -> Result<PartitionPage, Failure> {
-    let read = PartitionRead { log: log.clone(), offset, bytes_max: 0, timestamp_ms_min: 0 };
-    let fetch = Fetch { partitions: vec![read], bytes_max: 0, is_continued: true };
-    let mut handle = service.connect_front_end(Api::Kafka);
-    let result = own_logs::execute(&mut handle, 0, Op::Topic(TopicOp::Fetch(fetch))).await?;
-    let OpResult::Topic(TopicReply::Fetched(mut pages)) = result else {
-        unreachable!("{result:?} answers a fetch")
-    };
-    Ok(pages.remove(0)?)
+    own_logs::read_partition(&mut service.connect_front_end(Api::Kafka), log, offset, 0).await
 }
 
 /// Returns the position of a batch's message with this index. The spans of a merged batch have gaps

@@ -75,6 +75,13 @@ pub(crate) fn run_with(
     });
 }
 
+/// Returns `HOLDFAST_KAFKA_SEEDS` seeds, or else `count`, from `HOLDFAST_KAFKA_SEED` on.
+pub(crate) fn seeds(count: u64) -> std::ops::Range<u64> {
+    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let first = setting("HOLDFAST_KAFKA_SEED", 0);
+    first..first + setting("HOLDFAST_KAFKA_SEEDS", count)
+}
+
 /// Lets simulated time pass.
 pub(crate) async fn wait_ms(ms: u64) {
     sleep(Duration::from_millis(ms)).await;

@@ -28,7 +28,7 @@ async fn write(
     brokers.native(LogRequest::Write(LogWrite::new(log.to_owned(), [action]))).await
 }
 
-async fn append(brokers: &Brokers, log: &str, message: NewMessage) {
+pub(crate) async fn append(brokers: &Brokers, log: &str, message: NewMessage) {
     let mut batch = BatchBuilder::new();
     batch.push(&message);
     write(brokers, log, LogAction::Append { batch: batch.finish().unwrap(), last: None })
@@ -67,7 +67,7 @@ fn read_request(log: &str, start: LogStart) -> LogRequest {
     })
 }
 
-async fn read(brokers: &Brokers, log: &str, mut start: LogStart) -> Messages {
+pub(crate) async fn read(brokers: &Brokers, log: &str, mut start: LogStart) -> Messages {
     let mut messages = Vec::new();
     loop {
         let Ok(LogResponse::Page(page)) = brokers.native(read_request(log, start)).await else {
@@ -81,7 +81,7 @@ async fn read(brokers: &Brokers, log: &str, mut start: LogStart) -> Messages {
     }
 }
 
-async fn read_prefix(brokers: &Brokers, prefix: &'static str) -> Messages {
+pub(crate) async fn read_prefix(brokers: &Brokers, prefix: &'static str) -> Messages {
     let (prefix, start, token) = (prefix.into(), LogStart::Beginning, Bytes::new());
     let mut read = PrefixRead { prefix, start, wait: false, skip: false, token, consumer: None };
     let mut messages = Vec::new();

@@ -1,6 +1,7 @@
 //! The administration of topics. This file has the tests that involve several nodes.
 
 mod admin;
+mod compaction;
 mod lifecycle;
 mod permissions;
 mod settings;

@@ -127,6 +127,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         };
         let (cx, values) = (&mut context!(self), &mut self.values);
         let commands = self.logs.take_due(cx, values, (applied, timestamp_ms), conditions);
+        self.published.set_log_hold(self.logs.last_hold());
         if commands.is_empty() {
             return;
         }

@@ -4,12 +4,15 @@
 use bytes::Bytes;
 use protocol::{StoredBatch, kind};
 use records::CheckedBatch;
-pub use state::{Permission, TOPIC_RECORDS, Verb, topic_record_name};
+pub use state::{
+    CompactionStep, ExtentInfo, LogCompaction, LogHold, Permission, TOPIC_RECORDS, Verb,
+    is_within_limits, topic_record_name,
+};
 
 /// A fetch returns at most this many bytes, or else one batch.
 pub const FETCH_BYTES_MAX: usize = 4 << 20;
 
-/// An operation whose result is a [`TopicReply`].
+/// An operation on partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TopicOp {
     /// Appends a batch to a log that exists. Answered with [`TopicReply::Produced`].
@@ -27,6 +30,9 @@ pub enum TopicOp {
     /// Waits until one of the logs no longer has this ID and this end, or until
     /// [`Handle::end_wait`](crate::Handle::end_wait). Answered with [`TopicReply::Changed`].
     Await(Vec<(Bytes, Bounds)>),
+    /// Takes a step in the compaction of the log with this name and ID, even on a full disk. Answered
+    /// like a native write of logs.
+    Compact(Bytes, u64, Box<CompactionStep>),
 }
 
 /// A read of the next batches of several logs.
@@ -103,7 +109,10 @@ pub struct PartitionPage {
 
 impl TopicOp {
     pub(crate) fn kind(&self) -> u8 {
-        if matches!(self, TopicOp::Produce { .. }) { kind::LOG_WRITE } else { kind::LOG_READ }
+        match self {
+            TopicOp::Produce { .. } | TopicOp::Compact(..) => kind::LOG_WRITE,
+            TopicOp::Fetch(_) | TopicOp::Await(_) => kind::LOG_READ,
+        }
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {
@@ -112,6 +121,10 @@ impl TopicOp {
             TopicOp::Produce { batch, .. } => batch.stored().len(),
             TopicOp::Fetch(fetch) => fetch.partitions.iter().map(|it| named(&it.log)).sum(),
             TopicOp::Await(logs) => logs.iter().map(|(log, _)| named(log)).sum(),
+            TopicOp::Compact(log, _, step) => match &**step {
+                CompactionStep::Save(_) => log.len(),
+                CompactionStep::Replace(_, batch) => batch.bytes.len(),
+            },
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Executes the [operations on partitions](TopicOp).
 
 use protocol::{Error, IfNotLeader};
-use replica::Answer;
-use state::{AbortReason, Outcome, Permission};
+use replica::{Answer, SpaceNeed};
+use state::{AbortReason, Outcome, Permission, encode_compaction_step, encode_records_append};
 
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot};
@@ -10,7 +10,7 @@ use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::api::topics::{Refusal, TopicOp, TopicReply};
 use crate::read::Query;
-use crate::write::{Plan, plan_produce};
+use crate::write::encode_partition_write;
 
 impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_topic(&mut self, pending: PendingRequest, op: TopicOp) {
@@ -20,19 +20,12 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         match op {
             TopicOp::Produce { log, batch, may_resume } => {
-                match plan_produce((&log, &batch, may_resume), &self.authorizer, &mut self.commands)
-                {
-                    Ok(Plan::Write { room, level, .. }) => {
-                        self.propose_encoded(
-                            Slot::Produce(pending),
-                            IfNotLeader::Relay,
-                            room,
-                            level,
-                        );
-                    }
-                    Ok(_) => unreachable!("an append is a write"),
-                    Err(error) => self.reject(pending, error),
-                }
+                let operations = encode_records_append(&log, batch.stored(), may_resume);
+                self.propose_to_partition(pending, Slot::Produce, &operations, SpaceNeed::Needs);
+            }
+            TopicOp::Compact(log, id, step) => {
+                let operations = encode_compaction_step(&log, id, &step);
+                self.propose_to_partition(pending, Slot::One, &operations, SpaceNeed::Frees);
             }
             TopicOp::Fetch(fetch) => {
                 let read = Read { pending, query: Query::Partitions(Box::new(fetch)) };
@@ -41,6 +34,19 @@ impl<S: ReplySink> Dispatcher<S> {
             TopicOp::Await(logs) => {
                 self.confirmed.push(Read { pending, query: Query::Await(logs) });
             }
+        }
+    }
+
+    fn propose_to_partition(
+        &mut self,
+        pending: PendingRequest,
+        slot: fn(PendingRequest) -> Slot,
+        operations: &[u8],
+        room: SpaceNeed,
+    ) {
+        match encode_partition_write(operations, &self.authorizer, &mut self.commands) {
+            Ok(level) => self.propose_encoded(slot(pending), IfNotLeader::Relay, room, level),
+            Err(error) => self.reject(pending, error),
         }
     }
 

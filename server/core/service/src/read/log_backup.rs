@@ -1,8 +1,8 @@
 //! Reads the batches in the extents of logs, for backups.
 //!
-//! Batches never change, and their revisions ascend within a log, so a read at an old revision
-//! needs no history. It can, however, find that the leader has released the batches, and must
-//! report that.
+//! The revisions of batches ascend within a log, so a read at an old revision needs no history. It
+//! can, however, find that the leader has released the batches, or has compacted them with the help
+//! of later ones, and must report that.
 
 use bytes::Bytes;
 use protocol::{BackupBatch, BatchPage, Error, LogBatches, LogChanges, LogPlace, LogScan};
@@ -94,6 +94,7 @@ impl<'a> Collector<'a> {
             };
             let position = (deleted + 1).max(if index == 0 { scan.position } else { 0 });
             let missed = Some(log.released()).filter(|(released, _)| *released >= position);
+            let (position, missed) = skip_compacted(log, revision, (position, missed));
             if !self.add(log, position, missed, log.values_from(position)) {
                 break;
             }
@@ -136,6 +137,7 @@ impl<'a> Collector<'a> {
             }
             let position = if (log.name(), log.id()) == start { from.position } else { 0 };
             let missed = Some(log.released()).filter(|it| it.0 >= position && it.1 > after);
+            let (position, missed) = skip_compacted(log, after, (position, missed));
             let is_whole = match position {
                 0 => self.add(log, 0, missed, log.values_after(after)),
                 _ => self.add(log, position, missed, log.values_from(position)),
@@ -209,4 +211,19 @@ impl<'a> Collector<'a> {
     fn end_before(&mut self, name: &[u8], id: u64, position: u64) {
         self.batches.page.next = Some(LogPlace { log: Bytes::copy_from_slice(name), id, position });
     }
+}
+
+/// Moves the start of a read past the batches that compaction has made useless to a reader at
+/// `revision`, and adds them to the missed ones.
+fn skip_compacted(
+    log: StoredLog<'_>,
+    revision: u64,
+    (position, missed): (u64, Option<(u64, u64)>),
+) -> (u64, Option<(u64, u64)>) {
+    let (last, last_revision) = log.compacted();
+    if last < position || last_revision <= revision {
+        return (position, missed);
+    }
+    let (released, released_revision) = missed.unwrap_or_default();
+    (last + 1, Some((last.max(released), last_revision.max(released_revision))))
 }

@@ -12,7 +12,7 @@ use protocol::{
     BATCH_OVERHEAD_BYTES, Batch, Error, ErrorCode, LOG_NAME_BYTES_MAX, LogPage, LogResponse,
     RANGE_PAGE_BYTES_MAX, RangeReply, StoredBatch,
 };
-use records::RecordsError;
+use records::{Converted, RecordsError};
 use state::{BatchInfo, ValueContent};
 
 use crate::api::op_result::OpResult;
@@ -71,15 +71,18 @@ pub(super) fn convert_records(mut page: LogPage) -> Result<OpResult, Error> {
     let mut bytes = 0;
     for stored in std::mem::take(&mut page.batches) {
         let last = stored.position;
-        let batch = for_native_reader(stored, page.start..u64::MAX, bytes)
+        let Converted { batch, next } = for_native_reader(stored, page.start..u64::MAX, bytes)
             .map_err(|error| corrupt(&error))?;
-        let has_room = RangeReply::has_room(page.batches.len(), bytes, batch.encoded_bytes());
-        let is_whole = has_room && batch.position == last;
-        bytes += batch.encoded_bytes();
-        page.batches.extend(has_room.then_some(batch));
-        if !is_whole {
+        let Some(batch) = batch else { continue };
+        if !RangeReply::has_room(page.batches.len(), bytes, batch.encoded_bytes()) {
             page.next = page.batches.last().expect("the first batch fits").position + 1;
             page.more = true;
+            break;
+        }
+        bytes += batch.encoded_bytes();
+        page.batches.push(batch);
+        if next <= last {
+            (page.next, page.more) = (next, true);
             break;
         }
     }
@@ -92,12 +95,12 @@ pub(super) fn has_records(page: &LogPage) -> bool {
 }
 
 /// Returns a native batch as it is. Of a record batch, returns the first messages at `positions` that
-/// fit into a page of `page_bytes`, or else one.
+/// fit into a page of `page_bytes`, or else one if it has any.
 pub(super) fn for_native_reader(
     stored: StoredBatch,
     positions: Range<u64>,
     page_bytes: usize,
-) -> Result<StoredBatch, RecordsError> {
+) -> Result<Converted, RecordsError> {
     let overhead = StoredBatch::OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES + LOG_NAME_BYTES_MAX;
     records::to_native(
         stored,

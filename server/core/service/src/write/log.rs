@@ -7,7 +7,7 @@ use protocol::{
 };
 use records::{CheckedBatch, RecordsError};
 use replica::SpaceNeed;
-use state::{CommandRef, LOG_KEYS, RELEASE_0_2_LEVEL, encode_log_write, encode_records_append};
+use state::{CommandRef, LOG_KEYS, RELEASE_0_2_LEVEL, encode_log_write};
 
 use super::reserved_keys::hide_in_operations;
 use super::{CommandWriter, Plan, plan_write};
@@ -66,16 +66,16 @@ fn plan_log_write(mut write: LogWrite, out: &mut CommandWriter<'_>) -> Result<Pl
     Ok(plan)
 }
 
-/// Checks the permission to append a Kafka producer's batch, and encodes its command into `bytes`.
-pub(crate) fn plan_produce(
-    (log, batch, may_resume): (&[u8], &CheckedBatch, bool),
+/// Checks the permissions for a write of the Kafka front end, and encodes its command into `bytes`.
+/// Returns the feature level that it needs.
+pub(crate) fn encode_partition_write(
+    operations: &[u8],
     authorizer: &Authorizer,
     bytes: &mut BytesMut,
-) -> Result<Plan, Error> {
-    let operations = &encode_records_append(log, batch.stored(), may_resume);
-    let (command, out) =
-        (CommandRef::Transaction { operations }, &mut CommandWriter { authorizer, bytes });
-    plan_write(Origin::NONE, SpaceNeed::Needs, &command, out)
+) -> Result<u16, Error> {
+    let command = CommandRef::Transaction { operations };
+    let out = &mut CommandWriter { authorizer, bytes };
+    plan_write(Origin::NONE, SpaceNeed::Needs, &command, out).map(|_| RELEASE_0_2_LEVEL)
 }
 
 /// Checks the batches of a transaction's appends. If it has any, also hides the keys of logs from its

@@ -1,13 +1,14 @@
 //! The changes that a transaction makes to the table of logs.
 //!
-//! Later operations must see an append and a producer, so those take effect at once, and a rollback
-//! undoes them. All other changes are staged until the transaction commits.
+//! Later operations must see an append, a producer and a compaction, so those take effect at once,
+//! and a rollback undoes them. All other changes are staged until the transaction commits.
 
 use std::mem;
 
 use protocol::LogRetention;
 use triomphe::Arc;
 
+use super::compaction::LogCompaction;
 use super::extent::{Extent, NewBatch, Storage, Summary};
 use super::log::{Identity, LOG_DELETED, Log, Producer};
 use super::records::Record;
@@ -26,6 +27,12 @@ pub(super) enum Undo {
     Producer {
         epoch: u64,
         before: Option<Producer>,
+    },
+    Compaction(Option<Box<LogCompaction>>),
+    /// The extent at `index` has taken the place of these.
+    Replaced {
+        index: usize,
+        replaced: Vec<Extent>,
     },
 }
 
@@ -109,6 +116,10 @@ impl Logs {
                 Undo::Removed(log) => self.insert(log),
                 Undo::Appended(before) => self.remove_last_batch(&key, before),
                 Undo::Producer { epoch, before } => _ = self.set_producer(&key, epoch, before),
+                Undo::Compaction(before) => _ = self.set_compaction(&key, before),
+                Undo::Replaced { index, replaced } => {
+                    self.splice(&key, index..index + 1, replaced);
+                }
             }
         }
     }

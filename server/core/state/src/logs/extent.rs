@@ -472,7 +472,7 @@ impl Summary {
 
 /// Returns whether batches of `bytes` in total, which were stored within `span_ms`, may be deleted
 /// together under the retention limits `keep`.
-pub(crate) fn is_within_limits(bytes: u64, span_ms: u64, keep: LogRetention) -> bool {
+pub fn is_within_limits(bytes: u64, span_ms: u64, keep: LogRetention) -> bool {
     let share = |limit| if limit == 0 { u64::MAX } else { limit / RETENTION_DIVISOR };
     bytes <= EXTENT_BYTES_MAX.min(share(keep.bytes)) && span_ms <= share(keep.age_ms)
 }

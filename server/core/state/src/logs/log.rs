@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use engine::tree::Key;
 
+use super::compaction::LogCompaction;
 use super::extent::Extent;
 use super::extent_list::ExtentList;
 use super::{TableKey, table_key};
@@ -26,6 +27,7 @@ pub(crate) struct Log {
     pub(crate) extents: ExtentList,
     /// In ascending order of their epochs.
     pub(super) producers: Vec<Producer>,
+    pub(super) compaction: Option<Box<LogCompaction>>,
     /// The number of extents that wait for their release.
     pub(super) trimmed: usize,
     /// The [weight](held_bytes) of those extents, and of the log itself once it is deleted.
@@ -66,6 +68,7 @@ impl Log {
             identity,
             extents: ExtentList::default(),
             producers: Vec::new(),
+            compaction: None,
             trimmed: 0,
             held_bytes: 0,
             trims: VecDeque::new(),
@@ -80,6 +83,11 @@ impl Log {
 
     pub(super) fn key(&self) -> TableKey {
         table_key(self.keys(), self.identity.id)
+    }
+
+    /// Returns whether the progress of compaction may be the next record of this log in a snapshot.
+    pub(super) fn accepts_compaction(&self) -> bool {
+        self.extents.len() == 0 && self.producers.is_empty() && self.compaction.is_none()
     }
 
     /// Returns whether `producer` may be the next record of this log in a snapshot.
@@ -130,6 +138,9 @@ impl Log {
 
     /// Returns the size of the batches that are not trimmed.
     pub(super) fn retained_bytes(&self) -> u64 {
+        if self.is_compacted() {
+            return self.extents.bytes_from(self.trimmed);
+        }
         let ends = self.extents.get(self.trimmed).zip(self.extents.last());
         ends.map_or(0, |(first, last)| last.mark().bytes_since(&first.mark()))
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use engine::{Location, ValueRequest};
 
 use super::extent::Extent;
+use super::log::Log;
 use super::packed::{self, BatchRead};
 use super::records::Record;
 use super::totals::Sign;
@@ -102,8 +103,9 @@ impl Logs {
     pub(crate) fn revision_of(&self, wanted: &ValueRequest) -> Option<u64> {
         let (log, extent, value) =
             self.find_value(&wanted.key, wanted.location, wanted.checksum)?;
-        let value = log.extents.get(extent)?.values_from(log.keys(), 0).nth(value)?;
-        Some(value.content.last.revision)
+        let extent = log.extents.get(extent)?;
+        let value = extent.values_from(log.keys(), 0).nth(value)?;
+        Some(value.content.last.revision.max(compacted_revision(log, extent)))
     }
 
     /// Finds the batch or the packed extent with this key, whose last batch has `revision`.
@@ -111,8 +113,8 @@ impl Logs {
         let (log, position, is_packed) = parse_value_key(key)?;
         let (log, extent) = self.with_name(log).find_map(|log| {
             let (_, extent) = log.extent_from(position)?;
-            let revisions = extent.summary.first_revision..=extent.summary.last_revision;
-            revisions.contains(&revision).then_some((log, extent))
+            let last = extent.summary.last_revision.max(compacted_revision(log, extent));
+            (extent.summary.first_revision..=last).contains(&revision).then_some((log, extent))
         })?;
         let (first, count) = if is_packed { (0, usize::MAX) } else { (position, 1) };
         let read = extent.values_from(log.keys(), first).take(count).collect();
@@ -135,5 +137,15 @@ impl Logs {
         let (_, extent) =
             self.table.get(log).filter(|it| last > it.identity.deleted)?.extent_from(last)?;
         Some(extent).filter(|extent| extent.last() == last && extent.awaits_packing())
+    }
+}
+
+/// Returns the revision that may have compacted an extent, or 0. A peer that has not applied it has
+/// another batch at the same position.
+fn compacted_revision(log: &Log, extent: &Extent) -> u64 {
+    if log.is_compacted() && extent.summary.batches == 1 {
+        extent.summary.closed_revision
+    } else {
+        0
     }
 }

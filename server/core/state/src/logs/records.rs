@@ -1,8 +1,8 @@
 //! The records of logs in a checkpoint and in a snapshot. `docs/internals/state-logs.md` specifies
 //! the layout.
 //!
-//! A log's record is followed by those of its producers and its extents. A checkpoint has the
-//! location of each large value, and a snapshot has the value in the same place.
+//! A log's record is followed by those of its compaction, its producers and its extents. A
+//! checkpoint has the location of each large value, and a snapshot has the value in the same place.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -11,6 +11,7 @@ use protocol::is_log_name;
 use smallvec::SmallVec;
 
 use super::TableKey;
+use super::compaction::LogCompaction;
 use super::extent::{EXTENT_BATCHES_MAX, Element, Extent, Storage, Summary, digest_of};
 use super::log::{Identity, Log, Producer};
 use crate::item::INLINE_BYTES_MAX;
@@ -40,6 +41,7 @@ const HAS_TIMESTAMP: u32 = 4;
 #[derive(Clone, Copy)]
 pub(crate) enum Record<'a> {
     Log,
+    Compaction(&'a LogCompaction),
     Producer(&'a Producer),
     Extent(&'a Extent),
 }
@@ -47,6 +49,7 @@ pub(crate) enum Record<'a> {
 /// A decoded record.
 pub(crate) enum LogsRecord {
     Log(Box<Log>),
+    Compaction(Box<LogCompaction>),
     Producer(Box<Producer>),
     Extent(Box<Extent>),
 }
@@ -80,8 +83,9 @@ impl Log {
         let is_before = |own: u8, at: u64| (own, at) < (tag, number);
         let producers = self.producers.partition_point(|it| is_before(1, it.cursor.epoch));
         let extents = self.extents.partition_point(|it| is_before(2, it.summary.first));
-        let own = (tag == 0).then_some(Record::Log).into_iter();
-        own.chain(self.producers.iter().skip(producers).map(Record::Producer))
+        let own = (!is_before(0, 0)).then_some(Record::Log).into_iter();
+        own.chain(self.compaction.as_deref().filter(|_| tag == 0).map(Record::Compaction))
+            .chain(self.producers.iter().skip(producers).map(Record::Producer))
             .chain(self.extents.from(extents).map(Record::Extent))
     }
 }
@@ -97,6 +101,7 @@ impl Record<'_> {
     pub(crate) fn place(self, log: &Log) -> TableKey {
         let (tag, number) = match self {
             Record::Log => (0, 0),
+            Record::Compaction(_) => (0, 1),
             Record::Producer(producer) => (1, producer.cursor.epoch),
             Record::Extent(extent) => (2, extent.summary.first),
         };
@@ -109,6 +114,7 @@ impl Record<'_> {
     pub(crate) fn kind(self) -> Kind {
         match self {
             Record::Log => Kind::Log,
+            Record::Compaction(_) => Kind::Compaction,
             Record::Producer(_) => Kind::Producer,
             Record::Extent(_) => Kind::Extent,
         }
@@ -118,6 +124,7 @@ impl Record<'_> {
         let hasher = log.hasher().word(self.kind() as u64);
         match self {
             Record::Log => hasher.words(log.identity.to_words()).finish(),
+            Record::Compaction(progress) => hasher.words(progress.to_words()).finish(),
             Record::Producer(producer) => hasher.words(producer.to_words()).finish(),
             Record::Extent(extent) => extent.hash(hasher),
         }
@@ -132,6 +139,7 @@ impl Record<'_> {
     pub(super) fn fixed_bytes(self, log: &Log) -> usize {
         match self {
             Record::Log => size_of_val(&log.identity.to_words()) + log.name.as_slice().len(),
+            Record::Compaction(progress) => size_of_val(&progress.to_words()),
             Record::Producer(producer) => size_of_val(&producer.to_words()),
             Record::Extent(extent) => extent.header_bytes(),
         }
@@ -141,6 +149,7 @@ impl Record<'_> {
     pub(crate) fn encode(self, log: &Log, out: &mut Vec<u8>) {
         match self {
             Record::Log => log.encode(out),
+            Record::Compaction(progress) => progress.encode(out),
             Record::Producer(producer) => put_words(producer.to_words(), out),
             Record::Extent(extent) => extent.encode(out),
         }
@@ -152,6 +161,7 @@ impl LogsRecord {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             LogsRecord::Log(log) => log.encode(out),
+            LogsRecord::Compaction(progress) => progress.encode(out),
             LogsRecord::Producer(producer) => put_words(producer.to_words(), out),
             LogsRecord::Extent(extent) => extent.encode(out),
         }
@@ -160,6 +170,7 @@ impl LogsRecord {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             LogsRecord::Log(_) => Kind::Log,
+            LogsRecord::Compaction(_) => Kind::Compaction,
             LogsRecord::Producer(_) => Kind::Producer,
             LogsRecord::Extent(_) => Kind::Extent,
         }
@@ -180,7 +191,9 @@ impl LogsRecord {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         match self {
-            LogsRecord::Log(_) | LogsRecord::Producer(_) => size_of::<Log>(),
+            LogsRecord::Log(_) | LogsRecord::Compaction(_) | LogsRecord::Producer(_) => {
+                size_of::<Log>()
+            }
             LogsRecord::Extent(extent) => size_of::<Extent>() + size_of_val(extent.elements()),
         }
     }
@@ -391,7 +404,7 @@ fn read_numbers<const N: usize>(reader: &mut Cursor<'_>) -> Result<[u32; N], Pro
     Ok(numbers)
 }
 
-fn read_words<const N: usize>(reader: &mut Cursor<'_>) -> Result<[u64; N], Problem> {
+pub(super) fn read_words<const N: usize>(reader: &mut Cursor<'_>) -> Result<[u64; N], Problem> {
     let mut words = [0; N];
     for word in &mut words {
         *word = reader.u64().ok_or(LENGTH_MISMATCH)?;

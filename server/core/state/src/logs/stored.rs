@@ -31,6 +31,13 @@ impl<'a> StoredLog<'a> {
         (self.0.identity.released, self.0.identity.released_revision)
     }
 
+    /// Returns the position up to which compaction may have removed messages, and the first revision
+    /// whose backup needs none of them; or zeros.
+    pub fn compacted(self) -> (u64, u64) {
+        let progress = self.0.compaction();
+        (progress.upto_position, progress.upto_revision)
+    }
+
     /// Returns the position of the newest message, even if it is no longer stored.
     pub fn last_position(self) -> u64 {
         self.0.extents.last().map_or(self.released().0, Extent::last)

@@ -114,6 +114,7 @@ fn memory_bytes(log: &Log, record: Record<'_>) -> u64 {
     const LIST_BYTES: u64 = 128;
     match record {
         Record::Log => allocation_bytes(size_of::<Log>() + log.name.as_slice().len()) + LIST_BYTES,
+        Record::Compaction(progress) => allocation_bytes(size_of_val(progress)),
         // A vector has up to twice the capacity that it needs.
         Record::Producer(producer) => 2 * size_of_val(producer) as u64,
         Record::Extent(extent) => extent.memory_bytes(),

@@ -377,7 +377,9 @@ impl Pass<'_> {
             | LogOpcode::Expire
             | LogOpcode::Merge
             | LogOpcode::Convert
-            | LogOpcode::Release => return,
+            | LogOpcode::Release
+            | LogOpcode::SaveCompaction
+            | LogOpcode::Replace => return,
         }
         if stored.is_none() {
             self.create(

@@ -8,6 +8,7 @@ use protocol::{
 use super::{APPEND, Header, IF, LOG, Operation, Operations};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::log_format::{LOG_KEYS, LogKeys, Part};
+use crate::logs::LogCompaction;
 
 /// An operation on a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,7 +17,7 @@ pub struct LogOperation<'a> {
     pub opcode: LogOpcode,
     /// The key of a batch, a cursor or the head, as the opcode requires.
     pub key: &'a [u8],
-    /// A batch, the source of a fingerprint, or nothing.
+    /// A batch, the source of a fingerprint, the progress of compaction, or nothing.
     pub value: &'a [u8],
     /// The numbers that the opcode names, followed by zeros.
     pub arguments: [u64; 3],
@@ -69,11 +70,16 @@ pub enum LogOpcode {
     /// Drops trimmed extents. Arguments: the log's ID, and the last position to drop, or the highest
     /// number to drop a deleted log too.
     Release = 18,
+    /// Stores the next epoch of the [progress of compaction](LogCompaction). Argument: the log's ID.
+    SaveCompaction = 19,
+    /// Replaces whole extents with a compacted batch. Arguments: the log's ID, and the epoch of its
+    /// compaction.
+    Replace = 20,
 }
 
 impl LogOpcode {
     /// All opcodes, indexed by discriminant, each with its name and its number of arguments.
-    const ALL: [(LogOpcode, &'static str, usize); 19] = [
+    const ALL: [(LogOpcode, &'static str, usize); 21] = [
         (LogOpcode::Append, "log append", 3),
         (LogOpcode::Open, "log open", 0),
         (LogOpcode::Advance, "log advance", 3),
@@ -93,6 +99,8 @@ impl LogOpcode {
         (LogOpcode::OpenAt, "log open at", 1),
         (LogOpcode::Convert, "log convert", 0),
         (LogOpcode::Release, "log release", 2),
+        (LogOpcode::SaveCompaction, "log save compaction", 1),
+        (LogOpcode::Replace, "log replace", 2),
     ];
 
     pub(super) fn from_byte(byte: u8) -> Option<LogOpcode> {
@@ -163,7 +171,14 @@ impl<'a> LogOperation<'a> {
         let (is_batch, is_empty) = (matches!(part, Part::Batch(_)), self.value.is_empty());
         let is_complete = match self.opcode {
             LogOpcode::Append => {
-                is_batch && spans() == Some(1) && u32::try_from(self.arguments[2]).is_ok()
+                let is_new = |it: Batch<'_>| it.summary().spans == 1 && !it.is_compacted();
+                is_batch
+                    && Batch::open(self.value).is_ok_and(is_new)
+                    && u32::try_from(self.arguments[2]).is_ok()
+            }
+            LogOpcode::Replace => is_batch && spans().is_some() && Batch::has_records(self.value),
+            LogOpcode::SaveCompaction => {
+                part == Part::Head && LogCompaction::decode(self.value).is_ok()
             }
             LogOpcode::RestoreBatch => is_batch && spans().is_some(),
             LogOpcode::Merge => is_batch && (is_empty || spans().is_some()),

@@ -1,10 +1,20 @@
 //! Encodes the operations on logs.
 
 use bytes::Bytes;
-use protocol::{CursorKind, LogAction, LogWrite, RetentionChange};
+use protocol::{CursorKind, LogAction, LogWrite, RetentionChange, StoredBatch};
 
 use super::{LogOpcode, LogOperation, Operation, OperationWriter};
 use crate::log_format::LogKeys;
+use crate::logs::LogCompaction;
+
+/// A change that the compaction of a log makes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CompactionStep {
+    /// Stores the progress. It is fenced unless its epoch is the next one.
+    Save(LogCompaction),
+    /// Replaces whole extents with a batch. It is fenced unless the stored progress has this epoch.
+    Replace(u64, StoredBatch),
+}
 
 impl OperationWriter {
     pub(crate) fn write_log(
@@ -111,5 +121,21 @@ pub fn encode_log_write(request: &LogWrite) -> Bytes {
 pub fn encode_records_append(log: &[u8], batch: &[u8], may_resume: bool) -> Bytes {
     let mut writer = OperationWriter::default();
     writer.write_log(LogOpcode::Append, &LogKeys(log).batch(0), batch, [0, may_resume.into(), 0]);
+    writer.finish()
+}
+
+/// Encodes a step of the compaction of the log with this name and ID.
+pub fn encode_compaction_step(log: &[u8], id: u64, step: &CompactionStep) -> Bytes {
+    let (mut writer, log) = (OperationWriter::default(), LogKeys(log));
+    match step {
+        CompactionStep::Save(progress) => {
+            let mut value = Vec::new();
+            progress.encode(&mut value);
+            writer.write_log(LogOpcode::SaveCompaction, &log.head(), &value, [id, 0, 0]);
+        }
+        CompactionStep::Replace(epoch, StoredBatch { position, bytes, .. }) => {
+            writer.write_log(LogOpcode::Replace, &log.batch(*position), bytes, [id, *epoch, 0]);
+        }
+    }
     writer.finish()
 }

@@ -349,6 +349,10 @@ fn of_log_operation(
         | LogOpcode::RestoreBatch
         | LogOpcode::RestoreCursor
         | LogOpcode::FinishRestore => on_log(Verb::Manage).or_else(|| on_log(Verb::Write)),
-        LogOpcode::Merge | LogOpcode::Convert | LogOpcode::Release => denial(Permission::ADMIN),
+        LogOpcode::Merge
+        | LogOpcode::Convert
+        | LogOpcode::Release
+        | LogOpcode::SaveCompaction
+        | LogOpcode::Replace => denial(Permission::ADMIN),
     }
 }

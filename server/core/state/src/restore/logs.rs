@@ -3,16 +3,18 @@
 use super::value_batcher::Ready;
 use super::{InputKind, Restorer};
 use crate::log_format::LogKeys;
-use crate::logs::{Extent, LargeValues, Log, LogsRecord, Producer, Received};
+use crate::logs::{Extent, LargeValues, Log, LogCompaction, LogsRecord, Producer, Received};
 use crate::snapshot::records::{Kind, Problem};
 
 impl Restorer {
-    /// Consumes the record of a log, of a producer without a name, or of an extent.
+    /// Consumes the record of a log, of its compaction, of a producer without a name, or of an extent.
     pub(super) fn take_log_record(&mut self, kind: Kind, body: &[u8]) -> Result<(), Problem> {
         let (record, values) = if kind == Kind::Log {
             let log = Log::decode(body)?;
             self.log = (log.name().to_vec(), log.id());
             (LogsRecord::Log(Box::new(log)), Vec::new())
+        } else if kind == Kind::Compaction {
+            (LogsRecord::Compaction(Box::new(LogCompaction::decode(body)?)), Vec::new())
         } else if kind == Kind::Producer {
             (LogsRecord::Producer(Box::new(Producer::decode(body)?)), Vec::new())
         } else {

@@ -90,7 +90,7 @@ impl Kind {
             Kind::Consumer => "reader",
             Kind::Metadata => "metadata record",
             Kind::Run => "run",
-            Kind::Log | Kind::Producer | Kind::Extent => "log record",
+            Kind::Log | Kind::Compaction | Kind::Producer | Kind::Extent => "log record",
         }
     }
 
@@ -112,7 +112,7 @@ impl Kind {
                 Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + USER_BYTES + responses * RESPONSE_BYTES)
             }
             Kind::Lease => Some(LEASE_BYTES),
-            Kind::Log | Kind::Producer => Some(KEY_BYTES_MAX),
+            Kind::Log | Kind::Compaction | Kind::Producer => Some(KEY_BYTES_MAX),
             // The gaps of a merged batch are shorter than that batch.
             Kind::Extent => Some(2 * VALUE_BYTES_MAX),
             Kind::Lock | Kind::Run => None,
@@ -130,7 +130,7 @@ impl Kind {
         let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
         let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer, Kind::Metadata];
         let blocks = [Kind::KeyBlock, Kind::ChangeBlock, Kind::Run];
-        let logs = [Kind::Log, Kind::Producer, Kind::Extent];
+        let logs = [Kind::Log, Kind::Compaction, Kind::Producer, Kind::Extent];
         items
             .into_iter()
             .chain(blocks)
@@ -453,7 +453,8 @@ impl Framing {
         );
         let is_next = is_block
             || kind == expected
-            || expected == Kind::Log && matches!(kind, Kind::Producer | Kind::Extent)
+            || expected == Kind::Log
+                && matches!(kind, Kind::Compaction | Kind::Producer | Kind::Extent)
             || expected == Kind::Change && matches!(kind, Kind::Previous | Kind::RevisionMeta);
         if !is_next {
             return Err("it is out of order");
@@ -498,7 +499,7 @@ impl Counts {
             Kind::Lock => self.locks,
             Kind::Key | Kind::KeyBlock => self.keys,
             Kind::Previous | Kind::Change | Kind::RevisionMeta | Kind::ChangeBlock => self.changes,
-            Kind::Log | Kind::Producer | Kind::Extent => self.logs,
+            Kind::Log | Kind::Compaction | Kind::Producer | Kind::Extent => self.logs,
             Kind::Run => self.runs,
         }
     }
@@ -515,7 +516,7 @@ impl Counts {
             Kind::Lock => self.locks -= 1,
             Kind::Key | Kind::KeyBlock => self.keys -= record.count,
             Kind::Change | Kind::ChangeBlock => self.changes -= record.count,
-            Kind::Log | Kind::Producer | Kind::Extent => self.logs -= 1,
+            Kind::Log | Kind::Compaction | Kind::Producer | Kind::Extent => self.logs -= 1,
             Kind::Run => self.runs -= 1,
             Kind::Previous | Kind::RevisionMeta => {}
         }
@@ -559,6 +560,7 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
         | Kind::Metadata
         | Kind::Run
         | Kind::Log
+        | Kind::Compaction
         | Kind::Producer
         | Kind::Extent
         | Kind::KeyBlock

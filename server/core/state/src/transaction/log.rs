@@ -27,6 +27,7 @@ use crate::rbac::Record;
 use crate::store::Store;
 
 mod batch_keys;
+mod compaction;
 mod cursors;
 mod deletion;
 mod records;
@@ -65,7 +66,9 @@ pub(super) fn deleted_keys_max(store: &Store, operation: &LogOperation<'_>, now_
         | LogOpcode::FinishRestore
         | LogOpcode::Merge
         | LogOpcode::Convert
-        | LogOpcode::Release => 0,
+        | LogOpcode::Release
+        | LogOpcode::SaveCompaction
+        | LogOpcode::Replace => 0,
     }
 }
 
@@ -124,6 +127,8 @@ impl Execution<'_, '_> {
                 }
             }
             LogOpcode::Release => self.edit.logs().release(log, first, second),
+            LogOpcode::SaveCompaction => self.save_compaction(operation)?,
+            LogOpcode::Replace => self.replace(placed, operation)?,
         }
         // An append leaves such a head as it is, and without retention there is no timer.
         let is_plain = |head: Head| {

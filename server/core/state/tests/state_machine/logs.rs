@@ -14,6 +14,7 @@ use state::{
 use crate::golden::check;
 use crate::shorthands::{abort_reason, execute, node_at, transact};
 
+mod compaction;
 mod extents;
 mod level_13;
 mod model;

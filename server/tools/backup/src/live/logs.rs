@@ -342,6 +342,7 @@ impl Comparison {
         };
         let saved = records::to_native(saved.clone(), 0..u64::MAX, usize::MAX)
             .map_err(|error| malformed(&error))?;
+        let Some(saved) = saved.batch else { return Ok(()) };
         let batch = Batch::open(&saved.bytes).map_err(|error| malformed(&error))?;
         let mut messages = batch.messages(saved.position, saved.time_ms);
         while self.is_equal

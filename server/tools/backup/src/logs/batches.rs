@@ -9,7 +9,10 @@ use bytes::Bytes;
 use client::Client;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
-use protocol::{BackupBatch, BatchPage, ErrorCode, LogBatches, LogRequest, LogScan, RangeItem};
+use protocol::{
+    BackupBatch, Batch, BatchPage, ErrorCode, LogBatches, LogRequest, LogScan, RangeItem,
+};
+use records::{RecordsError, skip_offsets};
 use state::LogRecord;
 
 use crate::format::KeyRecord;
@@ -27,6 +30,8 @@ pub(crate) struct BatchScan<'a> {
     /// The last log that was announced.
     announced: Bytes,
     fetched: VecDeque<LogBatches>,
+    /// The log of the last batch that was returned, and the offset after that batch.
+    returned: (Bytes, u64),
     /// The logs that have discarded batches before they were read, with the last such position.
     pub(crate) missed: BTreeMap<Bytes, u64>,
 }
@@ -34,8 +39,9 @@ pub(crate) struct BatchScan<'a> {
 impl<'a> BatchScan<'a> {
     /// Pins `revision`, so that the cluster keeps the batches that it trims from now on.
     pub(crate) async fn begin(client: &'a Client, revision: u64) -> client::Result<BatchScan<'a>> {
-        let (names, position, announced, fetched, missed) = Default::default();
-        let mut scan = BatchScan { client, revision, names, position, announced, fetched, missed };
+        let (names, position, announced, fetched, returned, missed) = Default::default();
+        let mut scan =
+            BatchScan { client, revision, names, position, announced, fetched, returned, missed };
         scan.fetch().await?;
         Ok(scan)
     }
@@ -68,7 +74,14 @@ impl<'a> BatchScan<'a> {
         };
         self.missed.extend(missed.map(|(position, _)| (Bytes::copy_from_slice(log), position)));
         let mut records = Vec::with_capacity(2 * batches.len());
-        for batch in batches {
+        if *self.returned.0 != *log {
+            self.returned = (Bytes::copy_from_slice(log), 0);
+        }
+        for mut batch in batches {
+            let offset = std::mem::replace(&mut self.returned.1, batch.end_offset);
+            start_at(&mut batch, offset).map_err(|error| {
+                Failure::failed(format!("log `{}` has a malformed batch: {error}", escaped(log)))
+            })?;
             records.extend(batch_records(log, id, batch).map_err(Failure::failed)?);
         }
         Ok(Some(records))
@@ -100,6 +113,17 @@ impl<'a> BatchScan<'a> {
         (self.position, self.fetched) = (position, logs.into());
         Ok(())
     }
+}
+
+/// Removes the offsets below `offset` from a batch. A batch has such offsets if it has been compacted
+/// together with batches of the previous page.
+fn start_at(batch: &mut BackupBatch, offset: u64) -> Result<(), RecordsError> {
+    let count = Batch::open(&batch.batch.bytes)?.summary().count;
+    let repeated = (offset + count).saturating_sub(batch.end_offset);
+    if repeated > 0 && Batch::has_records(&batch.batch.bytes) {
+        batch.batch = skip_offsets(&batch.batch, repeated)?;
+    }
+    Ok(())
 }
 
 /// Sends a request for batches. A node of release 0.1.6 does not know it, but while the cluster has
@@ -135,4 +159,30 @@ pub(crate) fn batch_records(
 /// Returns the ID of the log if `record` is one of [`batch_records`].
 pub(crate) fn log_id_of(record: &KeyRecord) -> Option<u64> {
     (record.version == 0).then_some(record.create_revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{BatchBuilder, NewMessage, StoredBatch};
+    use records::{Survivors, to_native};
+
+    use super::*;
+
+    #[test]
+    fn batch_that_was_compacted_during_a_scan_loses_the_offsets_of_the_previous_page() {
+        let mut survivors = Survivors::default();
+        for position in [10, 20, 30] {
+            let mut builder = BatchBuilder::new();
+            builder.push(&NewMessage::new("value").key("key"));
+            let stored = StoredBatch { position, time_ms: 1, bytes: builder.finish().unwrap() };
+            survivors.push(&stored, |_| true).unwrap();
+        }
+        let whole = BackupBatch { revision: 1, end_offset: 8, batch: survivors.finish().unwrap() };
+        for (offset, first) in [(0, 10), (5, 10), (6, 20), (7, 30)] {
+            let mut rest = whole.clone();
+            start_at(&mut rest, offset).unwrap();
+            let native = to_native(rest.batch, 0..u64::MAX, usize::MAX).unwrap().batch.unwrap();
+            assert_eq!(30 - Batch::open(&native.bytes).unwrap().summary().extent, first);
+        }
+    }
 }

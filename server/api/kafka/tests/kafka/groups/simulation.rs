@@ -1,8 +1,7 @@
 //! Members join, commit, stall and die while nodes are restarted and isolated.
 //!
-//! `HOLDFAST_KAFKA_SEED` is the first seed, and `HOLDFAST_KAFKA_SEEDS` the number of seeds. Each
-//! member continues a partition from the offset that it has fetched, so only a fault of the coordinator
-//! can make an offset go back.
+//! The environment selects the [seeds](crate::harness::seeds). Each member continues a partition from
+//! the offset that it has fetched, so only a fault of the coordinator can make an offset go back.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -264,10 +263,7 @@ fn simulate(seed: u64) -> (u64, usize) {
 
 #[test]
 fn offsets_never_go_back_and_each_generation_has_one_assignment() {
-    let setting =
-        |name, default| std::env::var(name).map_or(default, |it| it.parse::<u64>().unwrap());
-    let first = setting("HOLDFAST_KAFKA_SEED", 0);
-    for seed in first..first + setting("HOLDFAST_KAFKA_SEEDS", 2) {
+    for seed in crate::harness::seeds(2) {
         let (commits, generations) = std::panic::catch_unwind(|| simulate(seed))
             .unwrap_or_else(|_| panic!("failed with HOLDFAST_KAFKA_SEED={seed}"));
         assert!(commits > 0 && generations > 0, "seed {seed} has made no progress");

@@ -28,7 +28,7 @@ fn invalid_topic_is_refused_with_its_reason() {
             (topic(1).with_replication_factor(0), INVALID_FACTOR, "factor 0"),
             (topic(1).with_replication_factor(-2), INVALID_FACTOR, "factor -2"),
             (topic(-1).with_assignments(vec![assignment]), INVALID_ASSIGNMENT, "every node"),
-            (new_topic("t", 1, &[("cleanup.policy", "compact")]), INVALID_CONFIG, "compaction"),
+            (new_topic("t", 1, &[("cleanup.policy", "shred")]), INVALID_CONFIG, "policies"),
             (null, INVALID_CONFIG, "null"),
         ] {
             let request = create_request([topic.clone()]).with_validate_only(true);

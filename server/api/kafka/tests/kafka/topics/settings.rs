@@ -67,9 +67,7 @@ fn unsupported_value_is_refused_by_name() {
         let client = &mut brokers.client();
         create(client, "t", 1, &[]).await;
         for (name, value, words) in [
-            ("cleanup.policy", "compact", "compaction is not supported"),
-            ("cleanup.policy", "delete, compact", "compaction is not supported"),
-            ("cleanup.policy", "", "must be `delete`"),
+            ("cleanup.policy", "delete, shred", "`compact` and `delete`"),
             ("compression.type", "zstd", "must be `producer`"),
             ("leader.replication.throttled.replicas", "*", "throttled"),
             ("max.decompressed.message.bytes", "1000", "1048560"),
@@ -126,13 +124,14 @@ fn only_lists_can_be_appended_to_and_subtracted_from() {
         for (edit, code) in [
             ((APPEND, "cleanup.policy", "delete"), OK),
             ((SUBTRACT, "cleanup.policy", "compact"), OK),
-            ((APPEND, "cleanup.policy", "compact"), INVALID_CONFIG),
-            ((SUBTRACT, "cleanup.policy", "delete"), INVALID_CONFIG),
+            ((APPEND, "cleanup.policy", "compact"), OK),
+            ((SUBTRACT, "cleanup.policy", "delete"), OK),
+            ((APPEND, "cleanup.policy", "shred"), INVALID_CONFIG),
             ((APPEND, "retention.ms", "-1"), INVALID_CONFIG),
         ] {
             assert_eq!(send_alter(client, &alter_request("t", &[edit])).await.0, code, "{edit:?}");
         }
-        assert_eq!(own_settings(client, "t").await, ["cleanup.policy=delete"]);
+        assert_eq!(own_settings(client, "t").await, ["cleanup.policy=compact"]);
     });
 }
 

@@ -90,7 +90,7 @@ impl Load {
             self.unpassed.insert((last, bytes));
             self.values.push(LoadedValue {
                 log: entry.name.clone(),
-                positions: log.beginning()..=entry.last,
+                positions: log.beginning().max(entry.position)..=entry.last,
                 content: value.content,
                 bytes: view.load(value.key(), &value.item, false, size),
             });

@@ -1,13 +1,14 @@
 //! Sorts the loaded batches of several logs, and cuts them into pages.
 //!
-//! The positions of two batches interleave if release 0.1.6 has merged one, or if one was restored
-//! from another log or cluster. The window splits such batches.
+//! The positions of two batches interleave if one is compacted, if release 0.1.6 has merged one, or if
+//! one was restored from another log or cluster. The window splits such batches.
 
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use protocol::{Batch, BatchBuilder, BatchError, Error, PrefixPage, RangeReply, StoredBatch};
+use records::{Converted, RecordsError};
 use state::{BatchInfo, ValueContent};
 
 use crate::read::log_page::{corrupt, for_native_reader};
@@ -31,7 +32,7 @@ pub(super) struct Window {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct LoadedValue {
     pub(super) log: Bytes,
-    /// The positions that are retained, and that the merge knows of.
+    /// The positions that are retained, that the merge knows of, and that no earlier value has had.
     pub(super) positions: RangeInclusive<u64>,
     pub(super) content: ValueContent,
     pub(super) bytes: Bytes,
@@ -81,11 +82,20 @@ impl Window {
     pub(super) fn add(&mut self, values: impl Iterator<Item = LoadedValue>) -> Result<(), Error> {
         for value in values {
             let mut result = Ok(());
-            let take =
-                |info, bytes| result = result.and_then(|()| self.add_batch(&value, info, bytes));
+            let take = |info, bytes| {
+                if result.is_ok() {
+                    result = self.add_batch(&value, info, bytes);
+                }
+            };
             value.content.unpack(&value.bytes, take).map_err(|error| corrupt(&error))?;
             result.map_err(|error| corrupt(&error))?;
         }
+        self.shorten();
+        Ok(())
+    }
+
+    /// Sorts the batches, and drops the last ones that exceed the size limit.
+    fn shorten(&mut self) {
         self.pieces.make_contiguous().sort_by_key(|piece| piece.first);
         while let Some(&Piece { first, .. }) = self.pieces.back()
             && (!self.admits(first)
@@ -94,7 +104,6 @@ impl Window {
             self.end_at(first);
             self.bytes -= self.pieces.pop_back().map_or(0, |piece| piece.bytes());
         }
-        Ok(())
     }
 
     /// Replaces a batch by its messages if it overlaps another batch or the end of the window.
@@ -121,8 +130,7 @@ impl Window {
             }
             let (before, mut piece) = (self.pieces.len(), piece);
             if Batch::has_records(&piece.batch.bytes) {
-                let batch = for_native_reader(piece.batch, first..self.positions.end, 0);
-                piece.batch = batch.map_err(|error| corrupt(&error))?;
+                piece.batch = convert(piece.batch, first..self.positions.end, 0)?;
                 if piece.batch.position < last {
                     self.end_at(piece.batch.position + 1);
                 }
@@ -143,8 +151,7 @@ impl Window {
         let (mut batches, mut bytes, mut next) = (Vec::new(), 0, self.positions.start);
         while let Some(piece) = self.pieces.front_mut() {
             let positions = piece.first.max(self.positions.start)..u64::MAX;
-            let batch = for_native_reader(piece.batch.clone(), positions, bytes);
-            let batch = batch.map_err(|error| corrupt(&error))?;
+            let batch = convert(piece.batch.clone(), positions, bytes)?;
             let size = PrefixPage::batch_bytes(&piece.log, &batch);
             // A page never ends between two messages with the same position.
             if piece.first >= next && !RangeReply::has_room(batches.len(), bytes, size) {
@@ -168,7 +175,10 @@ impl Window {
         value: &LoadedValue,
         BatchInfo { position, time_ms, messages, .. }: BatchInfo,
         bytes: Bytes,
-    ) -> Result<(), BatchError> {
+    ) -> Result<(), RecordsError> {
+        if Batch::has_records(&bytes) && Batch::open(&bytes)?.is_compacted() {
+            return self.add_compacted(value, StoredBatch { position, time_ms, bytes });
+        }
         let (beginning, is_packed) = (*value.positions.start(), value.content.batches > 1);
         // The batches of a packed value have no gaps.
         let extent = if is_packed {
@@ -191,9 +201,36 @@ impl Window {
             batch: StoredBatch { position, time_ms, bytes },
         };
         if has_spans || beginning > first.max(self.positions.start) {
-            return self.split(&piece, start..u64::MAX, u64::MAX);
+            return Ok(self.split(&piece, start..u64::MAX, u64::MAX)?);
         }
         self.push(piece);
+        Ok(())
+    }
+
+    /// Adds the messages of a compacted batch. It may have replaced batches during the load, and so
+    /// reach beyond the positions of its value on both sides.
+    fn add_compacted(
+        &mut self,
+        value: &LoadedValue,
+        batch: StoredBatch,
+    ) -> Result<(), RecordsError> {
+        let start = self.positions.start.max(*value.positions.start());
+        let (last, end) = (batch.position, self.positions.end.min(value.positions.end() + 1));
+        let Converted { batch, next } = for_native_reader(batch, start..end, 0)?;
+        if next <= last && next < end {
+            self.end_at(next);
+        }
+        if let Some(batch) = batch {
+            self.split(
+                &Piece { log: value.log.clone(), first: start, batch },
+                start..end,
+                u64::MAX,
+            )?;
+        }
+        // The batches of one round may grow to many times their compressed size.
+        if self.bytes > 2 * WINDOW_BYTES_MAX {
+            self.shorten();
+        }
         Ok(())
     }
 
@@ -237,4 +274,14 @@ impl Piece {
     fn bytes(&self) -> usize {
         size_of::<Piece>() + self.batch.bytes.len()
     }
+}
+
+/// Converts the messages of a piece at `positions`, of which it has at least one.
+fn convert(
+    batch: StoredBatch,
+    positions: Range<u64>,
+    page_bytes: usize,
+) -> Result<StoredBatch, Error> {
+    let converted = for_native_reader(batch, positions, page_bytes).map_err(|it| corrupt(&it))?;
+    converted.batch.ok_or_else(|| corrupt(&BatchError::Spans))
 }

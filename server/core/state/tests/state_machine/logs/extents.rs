@@ -27,7 +27,7 @@ pub(super) fn pack(node: &mut Node) -> usize {
 }
 
 /// Appends `count` single messages to `log`, with positions of another log between them.
-fn interleaved(pair: &mut Pair, count: u64) -> Vec<u64> {
+pub(super) fn interleaved(pair: &mut Pair, count: u64) -> Vec<u64> {
     let mut append = |number: u64| {
         (pair.now_ms, pair.last) = (pair.now_ms + number % 3, pair.last + number % 4 * 100);
         pair.append("log", &[&"x".repeat(usize::try_from(number % 100).unwrap())])
@@ -48,7 +48,7 @@ fn lag(pair: &mut Pair, position: u64) -> u64 {
     pair.node.state.log(b"log").unwrap().status(0).consumers[0].lag
 }
 
-fn is_sound(state: &mut State) -> bool {
+pub(super) fn is_sound(state: &mut State) -> bool {
     std::iter::repeat_with(|| state.check(3)).find(|it| *it != CheckStatus::More)
         == Some(CheckStatus::Sound)
 }

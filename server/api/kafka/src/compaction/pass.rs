@@ -1,0 +1,215 @@
+//! One pass over a partition: maps the keys of its dirty messages, and then rewrites its extents from
+//! the first one on, without the messages that those keys supersede.
+//!
+//! Invariants, after every step and so after any interruption:
+//! - The last message of each key remains, unless it is an expired tombstone.
+//! - A tombstone is removed only if no earlier message with its key remains.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use protocol::{Error, ErrorCode};
+use records::{Keyed, Survivors, for_each_keyed};
+use service::topics::{CompactionStep, ExtentInfo, LogCompaction, TopicOp, is_within_limits};
+use service::{Api, Handle, Op, Topics};
+
+use super::key_map::KeyMap;
+use super::policy::Plan;
+use super::reader::Reader;
+use crate::broker::Broker;
+use crate::failure::Failure;
+use crate::own_logs;
+
+/// Extents are joined while their survivors take at most this much memory.
+const GROUP_BYTES_MAX: usize = 256 << 10;
+/// Extents are joined up to this many offsets, which is far below the limit of a batch.
+const GROUP_OFFSETS_MAX: u64 = 1 << 30;
+
+struct Pass<'a> {
+    topics: Topics<'a>,
+    handle: Handle,
+    log: &'a Bytes,
+    plan: Plan,
+    value_bytes_max: usize,
+    keys: KeyMap,
+    has_kept_tombstones: bool,
+}
+
+/// Consecutive extents that become one.
+#[derive(Default)]
+struct Group {
+    offsets: Range<u64>,
+    extents: usize,
+    survivors: Survivors,
+}
+
+/// Why a pass ends before its last extent.
+enum Stop {
+    /// The extent at this offset has been trimmed, or has grown.
+    Changed(u64),
+    Failed(Failure),
+}
+
+/// Compacts a partition as planned, and saves the progress.
+pub(super) async fn run(broker: &Broker, log: &Bytes, plan: Plan) -> Result<(), Failure> {
+    let service = &broker.service;
+    let mut pass = Pass {
+        topics: Topics::of(service),
+        handle: service.connect_front_end(Api::Kafka),
+        log,
+        plan,
+        value_bytes_max: service.limits().value_bytes_max as usize,
+        keys: KeyMap::new(broker.options.compaction_keys_max),
+        has_kept_tombstones: false,
+    };
+    pass.step(CompactionStep::Save(pass.plan.progress)).await?;
+    pass.map_keys().await?;
+    let end = match pass.rewrite().await {
+        Ok(()) => pass.plan.dirty.end,
+        Err(Stop::Changed(offset)) => offset,
+        Err(Stop::Failed(failure)) => return Err(failure),
+    };
+    Ok(pass.step(CompactionStep::Save(pass.progress_upto(end))).await?)
+}
+
+impl Pass<'_> {
+    /// Maps the keys of the dirty messages, and ends the dirty range where the map is full.
+    async fn map_keys(&mut self) -> Result<(), Failure> {
+        let mut reader = Reader::new(self.log, self.plan.id, self.plan.dirty.start);
+        while let Some((first, batch)) =
+            reader.next_below(&mut self.handle, self.plan.dirty.end).await?
+        {
+            for_each_keyed(&batch, |Keyed { index, key, .. }| {
+                let offset = first + index;
+                if self.plan.dirty.contains(&offset) && !self.keys.insert(key, offset) {
+                    self.plan.dirty.end = offset;
+                }
+            })?;
+            self.handle.set_buffered_bytes(self.keys.bytes());
+        }
+        Ok(())
+    }
+
+    async fn rewrite(&mut self) -> Result<(), Stop> {
+        let (id, mut offset) = (self.plan.id, self.plan.eligible.start);
+        let (mut reader, mut group) = (Reader::new(self.log, id, offset), Group::default());
+        while offset < self.plan.dirty.end {
+            let extent = self.topics.extent_at(self.log, id, offset);
+            let is_eligible = |it: &ExtentInfo| it.offsets.end <= self.plan.eligible.end;
+            let Some(extent) = extent.filter(|it| it.offsets.start <= offset && is_eligible(it))
+            else {
+                self.write(group).await?;
+                return Err(Stop::Changed(offset));
+            };
+            let next = self.filter(&mut reader, &extent).await?;
+            if extent.offsets.start < offset {
+                // Replacing an extent that a trim has cut would lose what a backup may still need.
+                self.skip(&next);
+            } else if self.may_join(&group, &next, &extent) {
+                group.join(&next);
+            } else {
+                self.write(std::mem::replace(&mut group, next)).await?;
+            }
+            offset = extent.offsets.end;
+        }
+        self.write(group).await
+    }
+
+    /// Returns the survivors of one extent.
+    async fn filter(&mut self, reader: &mut Reader, extent: &ExtentInfo) -> Result<Group, Stop> {
+        let Plan { progress, eligible, dirty, removes_tombstones, .. } = &self.plan;
+        let expired_end = if *removes_tombstones { progress.tombstones_offset } else { 0 };
+        let mut survivors = Survivors::default();
+        while let Some((first, batch)) =
+            reader.next_below(&mut self.handle, extent.offsets.end).await?
+        {
+            let keeps = |Keyed { index, key, is_tombstone }: Keyed<'_>| {
+                let offset = first + index;
+                let is_obsolete =
+                    is_tombstone && offset < expired_end || self.keys.supersedes(key, offset);
+                let is_visible = offset >= eligible.start;
+                self.has_kept_tombstones |=
+                    is_tombstone && is_visible && !is_obsolete && offset < dirty.end;
+                !(is_visible && is_obsolete)
+            };
+            survivors.push(&batch, keeps).map_err(Failure::from)?;
+        }
+        self.handle.set_buffered_bytes(self.keys.bytes() + survivors.bytes());
+        Ok(Group { offsets: extent.offsets.clone(), extents: 1, survivors })
+    }
+
+    /// Returns whether one batch can hold both groups, and whether retention may delete them together.
+    fn may_join(&self, group: &Group, next: &Group, extent: &ExtentInfo) -> bool {
+        let bytes = group.survivors.bytes() + next.survivors.bytes();
+        let oldest_ms = group.survivors.oldest_ms();
+        let span_ms = oldest_ms.map_or(0, |it| extent.times_ms.end().saturating_sub(it));
+        group.extents > 0
+            && bytes <= GROUP_BYTES_MAX.min(self.value_bytes_max / 2)
+            && next.offsets.end - group.offsets.start <= GROUP_OFFSETS_MAX
+            && is_within_limits(bytes as u64, span_ms, self.plan.retention)
+    }
+
+    /// Replaces the extents of a group, if that removes a message or an extent.
+    async fn write(&mut self, group: Group) -> Result<(), Stop> {
+        let Group { offsets, extents, survivors } = &group;
+        if survivors.offsets() != offsets.end - offsets.start {
+            return Err(Stop::Changed(offsets.start));
+        } else if *extents < 2 && !survivors.has_removed() {
+            return Ok(());
+        }
+        let Some(batch) = survivors.finish().filter(|it| it.bytes.len() <= self.value_bytes_max)
+        else {
+            let log = String::from_utf8_lossy(self.log);
+            tracing::warn!(%log, ?offsets, "compacted, these messages would exceed a batch's size");
+            self.skip(&group);
+            return Ok(());
+        };
+        match self.step(CompactionStep::Replace(self.plan.progress.epoch, batch)).await {
+            Err(it) if it.code == ErrorCode::ConditionFailed => Err(Stop::Changed(offsets.start)),
+            result => Ok(result.map_err(Failure::from)?),
+        }
+    }
+
+    /// Leaves a group as it is.
+    fn skip(&mut self, group: &Group) {
+        if group.survivors.has_removed() {
+            let skipped = &mut self.plan.progress.skipped_offset;
+            *skipped = group.offsets.end.max(*skipped);
+        }
+    }
+
+    /// Returns the progress after the extents below `end` have been rewritten.
+    fn progress_upto(&self, end: u64) -> LogCompaction {
+        let Plan { progress, dirty, removes_tombstones, .. } = &self.plan;
+        let clean_offset = end.clamp(dirty.start, dirty.end);
+        let next = LogCompaction { epoch: progress.epoch + 1, clean_offset, ..*progress };
+        if progress.tombstones_offset > 0 && !removes_tombstones {
+            return next;
+        }
+        let may_have_tombstones = self.has_kept_tombstones || end < dirty.end;
+        LogCompaction {
+            tombstones_offset: if may_have_tombstones { clean_offset } else { 0 },
+            tombstones_ms: self.topics.now_ms(),
+            tombstones_revision: self.topics.revision(),
+            ..next
+        }
+    }
+
+    async fn step(&mut self, step: CompactionStep) -> Result<(), Error> {
+        let op = TopicOp::Compact(self.log.clone(), self.plan.id, step.into());
+        own_logs::execute(&mut self.handle, 0, Op::Topic(op)).await.map(drop)
+    }
+}
+
+impl Group {
+    fn join(&mut self, next: &Group) {
+        (self.offsets.end, self.extents) = (next.offsets.end, self.extents + next.extents);
+        self.survivors.append(&next.survivors);
+    }
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}

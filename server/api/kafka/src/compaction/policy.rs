@@ -1,0 +1,101 @@
+//! Decides whether a partition is due for compaction, and how far.
+//!
+//! An extent is *eligible* once it is older than the minimum lag, and no backup needs it as it is.
+//! The eligible messages after the clean offset are *dirty*.
+//!
+//! | A pass is due if | and |
+//! | --- | --- |
+//! | the oldest dirty message has reached the maximum lag | |
+//! | the dirty messages would have filled a segment, by size or by age | their share reaches the ratio |
+//! | the cluster is short of space | their share reaches the ratio, or [`SHORT_RATIO`] |
+//! | tombstones have been clean for their retention time | nothing that they supersede remains |
+
+use std::ops::Range;
+
+use protocol::LogRetention;
+use service::CompactionSurvey;
+use service::topics::{ExtentInfo, LogCompaction, LogHold};
+
+/// The dirty share from which a cluster that is short of space compacts any partition.
+const SHORT_RATIO: f64 = 0.1;
+/// A backup agent holds back a partition's compaction by this size, or by that of the earlier extents.
+const HELD_BYTES_MAX: u64 = 1 << 30;
+
+/// The settings of a compacted topic.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Policy {
+    pub(crate) segment_bytes: u64,
+    pub(crate) segment_ms: u64,
+    pub(crate) dirty_ratio_min: f64,
+    pub(crate) lag_ms_min: u64,
+    pub(crate) lag_ms_max: u64,
+    pub(crate) tombstone_ms: u64,
+}
+
+/// What one pass over a partition does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Plan {
+    pub(super) id: u64,
+    pub(super) retention: LogRetention,
+    /// The progress that the pass saves before it changes anything.
+    pub(super) progress: LogCompaction,
+    /// The retained offsets of the eligible extents.
+    pub(super) eligible: Range<u64>,
+    /// The offsets whose keys supersede earlier messages. The pass ends where they do.
+    pub(super) dirty: Range<u64>,
+    /// Whether the tombstones below the progress's offset for them are removed.
+    pub(super) removes_tombstones: bool,
+}
+
+impl Policy {
+    /// Returns the revisions and the time for the [survey](service::Topics::survey) of a partition.
+    pub(super) fn limits(self, hold: LogHold, now_ms: u64) -> ([u64; 2], u64) {
+        let revisions = [hold.appended_upto.min(hold.trimmed_upto), hold.trimmed_upto];
+        (revisions, now_ms.saturating_sub(self.lag_ms_min))
+    }
+
+    /// Returns the pass that a partition needs, if any.
+    pub(super) fn plan(self, survey: CompactionSurvey, hold: LogHold, now_ms: u64) -> Option<Plan> {
+        let CompactionSurvey { bounds, retention, progress, first, first_dirty, last } = survey;
+        let total_bytes = first.bytes + first.later_bytes;
+        let bytes_upto = |last: &ExtentInfo| total_bytes - last.later_bytes;
+        let [archived, last] = last;
+        let archived_bytes = archived.as_ref().map_or(0, bytes_upto);
+        let held_bytes = bytes_upto(last.as_ref()?) - archived_bytes;
+        let last = if held_bytes > HELD_BYTES_MAX.max(archived_bytes) { last } else { archived }?;
+        let clean = progress.clean_offset.max(bounds.start);
+        let is_dirty = first_dirty.filter(|_| clean < last.offsets.end).is_some_and(|it| {
+            let dirty_bytes = it.bytes + it.later_bytes - last.later_bytes;
+            let age_ms = now_ms.saturating_sub(*it.times_ms.start());
+            self.is_due(dirty_bytes, bytes_upto(&last), age_ms, hold == LogHold::NONE)
+        });
+        // A scan that has read a superseded message must also find its tombstone.
+        let removes_tombstones = progress.tombstones_offset > 0
+            && progress.skipped_offset <= bounds.start
+            && progress.tombstones_revision <= hold.trimmed_upto
+            && progress.tombstones_ms.saturating_add(self.tombstone_ms) <= now_ms;
+        let tombstones_revision = if removes_tombstones { progress.tombstones_revision } else { 0 };
+        (is_dirty || removes_tombstones).then(|| Plan {
+            id: bounds.id,
+            retention,
+            progress: LogCompaction {
+                epoch: progress.epoch + 1,
+                upto_position: last.position,
+                upto_revision: last.revision.max(tombstones_revision),
+                ..progress
+            },
+            eligible: bounds.start..last.offsets.end,
+            dirty: clean..if is_dirty { last.offsets.end } else { clean },
+            removes_tombstones,
+        })
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "a ratio need not be exact")]
+    fn is_due(self, dirty_bytes: u64, total_bytes: u64, age_ms: u64, is_short: bool) -> bool {
+        let ratio = dirty_bytes as f64 / total_bytes as f64;
+        let is_rolled = dirty_bytes >= self.segment_bytes || age_ms >= self.segment_ms;
+        age_ms >= self.lag_ms_max
+            || (is_rolled || is_short) && ratio >= self.dirty_ratio_min
+            || is_short && ratio >= SHORT_RATIO
+    }
+}
