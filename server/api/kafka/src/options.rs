@@ -1,9 +1,7 @@
 //! The settings of the Kafka port that affect how it answers requests.
 
 use protocol::LogRetention;
-
-/// The maximum number of partitions of one topic. One write creates or deletes them all.
-pub const PARTITIONS_MAX: u32 = 1_024;
+pub use records::PARTITIONS_MAX;
 
 /// The settings of the Kafka port.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,17 +1,14 @@
-//! A topic, its name, and the record that describes it.
-//!
-//! The record is text with one `name=value` per line: `version` (1), `id`, `partitions`, and then
-//! the topic's settings.
+//! A topic, its name, and the [record](TopicHead) that describes it.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use protocol::LOG_NAME_BYTES_MAX;
+use records::TopicHead;
 use service::topics::{Refusal, TOPIC_RECORDS};
 
 use crate::failure::Failure;
-use crate::options::PARTITIONS_MAX;
 use crate::settings::Settings;
 
 /// Kafka allows one more byte, but the log of the topic's record needs a valid name too.
@@ -31,31 +28,20 @@ pub(crate) struct Topic {
 impl Topic {
     /// Describes the native log `name`.
     pub(crate) fn of_log(name: &str) -> Topic {
-        Topic { name: name.to_owned(), id: 0, partitions: 1, settings: Settings::default() }
+        let TopicHead { id, partitions } = TopicHead::NATIVE_LOG;
+        Topic { name: name.to_owned(), id, partitions, settings: Settings::default() }
     }
 
     /// Decodes the record of the topic `name`.
     pub(crate) fn decode(name: &str, record: &[u8]) -> Option<Topic> {
-        let mut lines = str::from_utf8(record).ok()?.lines().map(|line| line.split_once('='));
-        let mut number = |expected| match lines.next()?? {
-            (name, value) if name == expected => value.parse::<u64>().ok().filter(|it| *it > 0),
-            _ => None,
-        };
-        number("version").filter(|version| *version == 1)?;
-        let id = number("id")?;
-        let partitions =
-            number("partitions")?.try_into().ok().filter(|it| *it <= PARTITIONS_MAX)?;
-        Some(Topic {
-            name: name.to_owned(),
-            id,
-            partitions,
-            settings: lines.collect::<Option<_>>()?,
-        })
+        let (TopicHead { id, partitions }, lines) = TopicHead::decode(record)?;
+        let settings = lines.map(|line| line.split_once('=')).collect::<Option<_>>()?;
+        Some(Topic { name: name.to_owned(), id, partitions, settings })
     }
 
     /// Encodes the topic's record.
     pub(crate) fn encode(&self) -> String {
-        let mut record = format!("version=1\nid={}\npartitions={}\n", self.id, self.partitions);
+        let mut record = self.head().encode();
         for (name, value) in self.settings.iter() {
             writeln!(record, "{name}={value}").expect("a string has room");
         }
@@ -78,8 +64,11 @@ impl Topic {
     }
 
     fn log_name(&self, partition: u32) -> Bytes {
-        let name = &self.name;
-        if self.is_native_log() { name.clone() } else { format!("{name}/{partition}") }.into()
+        self.head().log_name(&self.name, partition)
+    }
+
+    fn head(&self) -> TopicHead {
+        TopicHead { id: self.id, partitions: self.partitions }
     }
 }
 

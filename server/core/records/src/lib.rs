@@ -4,6 +4,9 @@
 //! every consumer. It also converts in both directions, so that each API reads what the other wrote,
 //! and it rewrites batches for compaction. It performs no I/O.
 //!
+//! It also has the formats of the logs that describe [topics](TopicHead) and [groups](group), which
+//! both the Kafka front end and the service read.
+//!
 //! Invariant: no input makes this crate hold more than [`DECOMPRESSED_BYTES_MAX`] of records for
 //! one batch.
 
@@ -14,12 +17,15 @@ mod compression;
 mod convert;
 mod error;
 mod frame;
+pub mod group;
 mod record;
 mod stored;
 mod survivors;
+mod topic;
 
 pub use self::checked::CheckedBatch;
 pub use self::compression::{Compression, DECOMPRESSED_BYTES_MAX};
 pub use self::convert::{Converted, append_for_kafka, find_timestamp, to_native};
 pub use self::error::RecordsError;
 pub use self::survivors::{Keyed, Survivors, for_each_keyed, skip_offsets};
+pub use self::topic::{PARTITIONS_MAX, TopicHead};

@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
+use records::group::PREFIX;
 use service::topics::{Permission, Verb};
 
 use crate::client::Client;
 use crate::failure::Failure;
-
-/// The log of a group has this prefix, followed by the group's ID.
-pub(super) const PREFIX: &str = "@group/";
 
 /// What a client does with a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

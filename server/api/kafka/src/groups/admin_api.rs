@@ -14,8 +14,9 @@ use kafka_protocol::messages::{
     GroupId, ListGroupsRequest, ListGroupsResponse,
 };
 use protocol::KeyRange;
+use records::group::PREFIX;
 
-use super::access::{Access, PREFIX};
+use super::access::Access;
 use super::coordinator::Coordinator;
 use super::group::Group;
 use super::rebalance::State;

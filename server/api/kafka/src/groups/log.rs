@@ -1,7 +1,6 @@
 //! The log of one group: replays it, appends to it, and keeps it short.
 //!
-//! A *change* is a sequence of records that takes effect as a whole. It is split into messages that
-//! each fit into one write. A *snapshot* is a change that replaces the whole state.
+//! Each [part](Part) of a change fits into one write.
 //!
 //! - The log begins with a snapshot.
 //! - Every write requires the last position that this coordinator knows, which fences a former one.
@@ -13,18 +12,13 @@ use bytes::Bytes;
 use protocol::{
     Error, ErrorCode, KeyRange, LogAction, LogRequest, LogResponse, LogStart, LogStatus, LogWrite,
 };
+use records::group::{FIRST, LAST, Part, Replay, SNAPSHOT, Snapshot, VERSION};
 use service::budget::{Pool, Reservation};
 use service::{LogVersion, Service, Topics};
 
-use super::record::{Record, Stored};
+use super::record::Stored;
 use crate::broker::Broker;
 use crate::own_logs;
-
-const VERSION: u8 = 1;
-/// The flags of a message: it is the first or the last one of its change, or part of a snapshot.
-const FIRST: u8 = 1;
-const LAST: u8 = 2;
-const SNAPSHOT: u8 = 4;
 
 /// An upper bound of what a message and its batch add to the bytes of a change.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -157,35 +151,20 @@ impl GroupLog {
 
     /// Applies the complete changes. Fails with the position of the first invalid message.
     fn replay(&mut self, messages: &[(u64, Bytes)]) -> Result<Option<Stored>, u64> {
-        let (mut stored, mut unfinished) = (None, None);
+        let mut replay = Replay::default();
         for &(position, ref message) in messages {
-            let [VERSION, flags @ 0..8, ref part @ ..] = message[..] else { return Err(position) };
-            let is_snapshot = flags & SNAPSHOT != 0;
-            self.change_bytes = if is_snapshot {
+            let part = Part::decode(message).ok_or(position)?;
+            self.change_bytes = if part.is_of_snapshot() {
                 0
             } else {
-                self.change_bytes + part.len() + MESSAGE_OVERHEAD_BYTES
+                self.change_bytes + part.bytes.len() + MESSAGE_OVERHEAD_BYTES
             };
-            let (first, mut change) = match flags & FIRST {
-                0 => unfinished.take().ok_or(position)?,
-                _ => (position, Vec::new()),
-            };
-            change.extend_from_slice(part);
-            if flags & LAST == 0 {
-                unfinished = Some((first, change));
-                continue;
-            }
-            unfinished = None;
-            if is_snapshot {
-                (stored, self.snapshot_bytes) = (Some(Stored::default()), Some(change.len()));
-                self.trim_before = (first != messages[0].0).then_some(first);
-            }
-            let (state, mut records) = (stored.as_mut().ok_or(first)?, &change[..]);
-            while !records.is_empty() {
-                state.apply(Record::decode(&mut records).ok_or(first)?);
+            if let Some(Snapshot { position, bytes }) = replay.push(position, part)? {
+                self.snapshot_bytes = Some(bytes);
+                self.trim_before = (position != messages[0].0).then_some(position);
             }
         }
-        Ok(stored)
+        Ok(replay.into_stored())
     }
 }
 

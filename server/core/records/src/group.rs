@@ -1,0 +1,15 @@
+//! The log of a consumer group, whose format `docs/internals/kafka-groups.md` describes.
+//!
+//! A *change* is a sequence of [records](Record) that takes effect as a whole. It is split into
+//! [parts](Part), one per message. A *snapshot* is a change that replaces the whole state.
+//!
+//! Decoding accepts any bytes without a panic.
+
+mod record;
+mod replay;
+
+pub use self::record::{Member, Membership, Offset, Record, Stored, Text};
+pub use self::replay::{FIRST, LAST, Part, Replay, SNAPSHOT, Snapshot, VERSION};
+
+/// The log of a group has this prefix, followed by the group's ID.
+pub const PREFIX: &str = "@group/";
