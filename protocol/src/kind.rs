@@ -111,6 +111,8 @@ pub const LOG_SCAN: u8 = 0x66;
 pub const LOG_CHANGES: u8 = 0x67;
 /// Reads one page of all logs under a prefix, in commit order.
 pub const LOG_READ_PREFIX: u8 = 0x68;
+/// Lists one page of the offsets of Kafka's consumer groups.
+pub const LOG_GROUPS: u8 = 0x69;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -195,6 +197,8 @@ pub const LOG_PRODUCER_LIST: u8 = 0xe4;
 pub const LOG_BATCHES: u8 = 0xe5;
 /// Answers [`LOG_READ_PREFIX`].
 pub const LOG_PREFIX_PAGE: u8 = 0xe6;
+/// Answers [`LOG_GROUPS`].
+pub const LOG_GROUP_PAGE: u8 = 0xe7;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

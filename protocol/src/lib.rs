@@ -90,10 +90,10 @@ pub use lock::{
 };
 pub use log::{
     BackupBatch, BatchPage, CURSOR_WINDOW, ConsumerStatus, CursorKind,
-    FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint, LOG_CONSUMERS_MAX, LogAction, LogBatches,
-    LogChanges, LogOperation, LogPage, LogPlace, LogRead, LogRequest, LogResponse, LogRetention,
-    LogScan, LogStart, LogStatus, LogWrite, PrefixPage, PrefixRead, ProducerStatus,
-    RetentionChange, StoredBatch, prefix_log_name, prefix_of_log_name,
+    FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint, GroupOffset, GroupPage, GroupPlace, GroupScan,
+    LOG_CONSUMERS_MAX, LogAction, LogBatches, LogChanges, LogOperation, LogPage, LogPlace, LogRead,
+    LogRequest, LogResponse, LogRetention, LogScan, LogStart, LogStatus, LogWrite, PrefixPage,
+    PrefixRead, ProducerStatus, RetentionChange, StoredBatch, prefix_log_name, prefix_of_log_name,
 };
 pub use log_name::{LOG_NAME_BYTES_MAX, is_log_name};
 pub use login::Login;

@@ -18,6 +18,7 @@ use crate::validate::{check_length, check_read_range, require};
 mod action;
 mod backup;
 mod fingerprint;
+mod groups;
 mod prefix;
 mod response;
 mod stored_batch;
@@ -25,6 +26,7 @@ mod stored_batch;
 pub use action::{CursorKind, LogAction, LogOperation, LogRetention, RetentionChange};
 pub use backup::{BackupBatch, BatchPage, LogBatches, LogChanges, LogPlace, LogScan};
 pub use fingerprint::{FINGERPRINT_SOURCE_BYTES_MAX, Fingerprint};
+pub use groups::{GroupOffset, GroupPage, GroupPlace, GroupScan};
 pub use prefix::{PrefixPage, PrefixRead, prefix_log_name, prefix_of_log_name};
 pub use response::{ConsumerStatus, LogPage, LogResponse, LogStatus, ProducerStatus};
 pub use stored_batch::StoredBatch;
@@ -71,6 +73,8 @@ pub enum LogRequest {
     Changes(LogChanges),
     /// Answered with [`LogResponse::PrefixPage`].
     ReadPrefix(PrefixRead),
+    /// Answered with [`LogResponse::Groups`].
+    Groups(GroupScan),
 }
 
 /// An atomic transaction on logs and keys.
@@ -134,13 +138,14 @@ impl LogRequest {
             | LogRequest::Preview { .. }
             | LogRequest::Scan(_)
             | LogRequest::Changes(_)
-            | LogRequest::ReadPrefix(_) => 11,
+            | LogRequest::ReadPrefix(_)
+            | LogRequest::Groups(_) => 11,
         }
     }
 
     /// Returns whether frames of this type hold a `LogRequest`.
     pub fn has_kind(kind: u8) -> bool {
-        (kind::LOG_WRITE..=kind::LOG_READ_PREFIX).contains(&kind)
+        (kind::LOG_WRITE..=kind::LOG_GROUPS).contains(&kind)
     }
 
     /// Returns the request's frame type.
@@ -155,6 +160,7 @@ impl LogRequest {
             LogRequest::Scan(_) => kind::LOG_SCAN,
             LogRequest::Changes(_) => kind::LOG_CHANGES,
             LogRequest::ReadPrefix(_) => kind::LOG_READ_PREFIX,
+            LogRequest::Groups(_) => kind::LOG_GROUPS,
         }
     }
 
@@ -190,6 +196,7 @@ impl LogRequest {
             kind::LOG_SCAN => LogRequest::Scan(LogScan::read(&mut reader)?),
             kind::LOG_CHANGES => LogRequest::Changes(LogChanges::read(&mut reader)?),
             kind::LOG_READ_PREFIX => LogRequest::ReadPrefix(PrefixRead::read(&mut reader)?),
+            kind::LOG_GROUPS => LogRequest::Groups(GroupScan::read(&mut reader)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -227,6 +234,7 @@ impl LogRequest {
             LogRequest::Scan(scan) => scan.encode_body(out),
             LogRequest::Changes(changes) => changes.encode_body(out),
             LogRequest::ReadPrefix(read) => read.encode_body(out),
+            LogRequest::Groups(scan) => scan.encode_body(out),
         });
     }
 
@@ -248,6 +256,7 @@ impl LogRequest {
             LogRequest::Changes(LogChanges { from, .. }) if from.log.is_empty() => Ok(()),
             LogRequest::Changes(LogChanges { from, .. }) => check_log_name("log", &from.log),
             LogRequest::ReadPrefix(read) => read.validate(),
+            LogRequest::Groups(scan) => scan.validate(limits),
         }
     }
 }

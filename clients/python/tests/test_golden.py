@@ -286,7 +286,7 @@ SAMPLES = {
 # Only the administrative commands of the CLI use these messages, so this client does not implement them.
 BULK_MESSAGES = {"import", "import_tree", "lease_grant", "lease_revoke", "leases", "set_priority", "bulk_done", "lease_list"}
 BULK_MESSAGES |= {"set_quota", "remove_quota", "quotas", "clients", "quota_list", "client_list", "log_begin_restore", "log_restore"}
-BULK_MESSAGES |= {"log_preview", "survey"}
+BULK_MESSAGES |= {"log_preview", "survey", "log_groups", "log_group_page"}
 BULK_MESSAGES |= {"log_scan", "log_changes", "log_batches", "log_begin_restore_at"}
 # Only clients of protocol version 10 send this message.
 BULK_MESSAGES |= {"log_retain"}

@@ -18,8 +18,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{
-    AsMessage, BatchPage, CursorKind, ErrorCode, KeyRange, LogAction, LogRequest, LogStart,
-    LogStatus, LogWrite, Operation, ProducerStatus, RetentionChange,
+    AsMessage, BatchPage, Consistency, CursorKind, ErrorCode, GroupPage, GroupScan, KeyRange,
+    LogAction, LogRequest, LogResponse, LogStart, LogStatus, LogWrite, Operation, ProducerStatus,
+    RetentionChange,
 };
 
 pub use self::consumer::{Commit, Consumer};
@@ -79,6 +80,21 @@ impl Client {
     /// Lists all logs whose names are in a range, sorted by name.
     pub async fn logs(&self, names: KeyRange) -> Result<Vec<LogStatus>> {
         call::list(self, names, LogRequest::List, call::statuses, |log| &log.name).await
+    }
+
+    /// Lists the offsets that Kafka's consumer groups have committed on the logs whose names are in
+    /// a range. Covers the groups on whose logs the client has `read` or `write`.
+    pub async fn group_offsets(&self, logs: KeyRange) -> Result<GroupPage> {
+        let (mut all, consistency) = (GroupPage::before_first(), Consistency::Linearizable);
+        while let Some(from) = all.next.take() {
+            let scan = GroupScan { consistency, logs: logs.clone(), from };
+            let response = call::call(self, LogRequest::Groups(scan)).await?;
+            let LogResponse::Groups(page) = response else {
+                return Err(call::unexpected(&response));
+            };
+            all.append(page);
+        }
+        Ok(all)
     }
 
     /// Sends a [`LogRequest::Scan`] or a [`LogRequest::Changes`]. For backups.

@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::action::LogRetention;
 use super::backup::BatchPage;
 use super::fingerprint::Fingerprint;
+use super::groups::GroupPage;
 use super::prefix::PrefixPage;
 use super::stored_batch::StoredBatch;
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
@@ -43,6 +44,8 @@ pub enum LogResponse {
     Batches(BatchPage),
     /// The next messages of the logs under a prefix.
     PrefixPage(PrefixPage),
+    /// One page of the offsets of Kafka's consumer groups.
+    Groups(GroupPage),
 }
 
 /// Consecutive batches of a log. A page with a batch has at least one message from `start` on.
@@ -112,7 +115,7 @@ pub struct ProducerStatus {
 impl LogResponse {
     /// Returns whether frames of this type hold a `LogResponse`.
     pub fn has_kind(kind: u8) -> bool {
-        (kind::LOG_WRITTEN..=kind::LOG_PREFIX_PAGE).contains(&kind)
+        (kind::LOG_WRITTEN..=kind::LOG_GROUP_PAGE).contains(&kind)
     }
 
     /// Returns the response's frame type.
@@ -124,6 +127,7 @@ impl LogResponse {
             LogResponse::Producers { .. } => kind::LOG_PRODUCER_LIST,
             LogResponse::Batches(_) => kind::LOG_BATCHES,
             LogResponse::PrefixPage(_) => kind::LOG_PREFIX_PAGE,
+            LogResponse::Groups(_) => kind::LOG_GROUP_PAGE,
         }
     }
 
@@ -153,6 +157,7 @@ impl LogResponse {
             },
             kind::LOG_BATCHES => LogResponse::Batches(BatchPage::read(&mut reader)?),
             kind::LOG_PREFIX_PAGE => LogResponse::PrefixPage(PrefixPage::read(&mut reader)?),
+            kind::LOG_GROUP_PAGE => LogResponse::Groups(GroupPage::read(&mut reader)?),
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         reader.finish()?;
@@ -199,6 +204,7 @@ impl LogResponse {
             }
             LogResponse::Batches(page) => page.encode_body(out),
             LogResponse::PrefixPage(page) => page.encode_body(out),
+            LogResponse::Groups(page) => page.encode_body(out),
         });
     }
 }

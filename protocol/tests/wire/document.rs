@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 97] = [
+pub(crate) const KINDS: [(u8, &str); 99] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -109,6 +109,7 @@ pub(crate) const KINDS: [(u8, &str); 97] = [
     (kind::LOG_SCAN, "LogScan"),
     (kind::LOG_CHANGES, "LogChanges"),
     (kind::LOG_READ_PREFIX, "LogReadPrefix"),
+    (kind::LOG_GROUPS, "LogGroups"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -147,6 +148,7 @@ pub(crate) const KINDS: [(u8, &str); 97] = [
     (kind::LOG_PRODUCER_LIST, "LogProducerList"),
     (kind::LOG_BATCHES, "LogBatches"),
     (kind::LOG_PREFIX_PAGE, "LogPrefixPage"),
+    (kind::LOG_GROUP_PAGE, "LogGroupPage"),
     (kind::ERROR, "Error"),
 ];
 

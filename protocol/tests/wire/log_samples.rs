@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use protocol::{
-    BackupBatch, BatchPage, Condition, ConsumerStatus, CursorKind, Fingerprint, KeyRange,
-    LogAction, LogBatches, LogChanges, LogOperation, LogPage, LogPlace, LogRead, LogRequest,
-    LogResponse, LogRetention, LogScan, LogStart, LogStatus, LogWrite, Operation, Origin,
-    PrefixPage, PrefixRead, ProducerStatus, RetentionChange, StoredBatch,
+    BackupBatch, BatchPage, Condition, Consistency, ConsumerStatus, CursorKind, Fingerprint,
+    GroupOffset, GroupPage, GroupPlace, GroupScan, KeyRange, LogAction, LogBatches, LogChanges,
+    LogOperation, LogPage, LogPlace, LogRead, LogRequest, LogResponse, LogRetention, LogScan,
+    LogStart, LogStatus, LogWrite, Operation, Origin, PrefixPage, PrefixRead, ProducerStatus,
+    RetentionChange, StoredBatch,
 };
 
 /// A batch of the messages `paid`, the empty one, and `sent`.
@@ -52,6 +53,7 @@ pub(crate) fn requests() -> Vec<(&'static str, LogRequest)> {
             }),
         ),
         ("log_list", LogRequest::List(KeyRange::prefix("or"))),
+        ("log_groups", group_scan()),
         ("log_consume", LogRequest::Read(consume)),
         (
             "log_producers",
@@ -159,10 +161,28 @@ pub(crate) fn responses() -> Vec<(&'static str, LogResponse)> {
                 )],
             }),
         ),
+        ("log_group_page", group_page()),
         ("log_page_empty", LogResponse::Page(empty)),
         ("log_descriptions", list(true)),
         ("log_producer_list", LogResponse::Producers { producers, more: true }),
     ]
+}
+
+fn group_place() -> GroupPlace {
+    GroupPlace { group: "billing".into(), topic: "orders".to_owned(), partition: 2 }
+}
+
+fn group_scan() -> LogRequest {
+    let (consistency, logs) = (Consistency::Stale, KeyRange::prefix("or"));
+    LogRequest::Groups(GroupScan { consistency, logs, from: group_place() })
+}
+
+fn group_page() -> LogResponse {
+    let (group, log) = ("billing".into(), "orders/1".into());
+    let offsets =
+        vec![GroupOffset { group, log, offset: 13, lag: 4, has_missed: true, lag_ms: 2_500 }];
+    let (unreadable, next) = (vec!["audit".into()], Some(group_place()));
+    LogResponse::Groups(GroupPage { offsets, unreadable, next })
 }
 
 fn place(position: u64) -> LogPlace {

@@ -10,6 +10,3 @@ mod replay;
 
 pub use self::record::{Member, Membership, Offset, Record, Stored, Text};
 pub use self::replay::{FIRST, LAST, Part, Replay, SNAPSHOT, Snapshot, VERSION};
-
-/// The log of a group has this prefix, followed by the group's ID.
-pub const PREFIX: &str = "@group/";

@@ -36,6 +36,7 @@ mod count;
 mod errors;
 mod events;
 mod fetch;
+mod groups;
 mod kv;
 mod lease_page;
 mod locks;
@@ -59,6 +60,7 @@ pub(crate) use errors::{abort_error, explain, revision_error};
 pub(crate) use events::{Events, PageEnd, last_revision_within, watch_cost};
 pub(crate) use fetch::Fetch;
 use fetch::Partial;
+pub(crate) use groups::{GroupCache, GroupsQuery};
 pub(crate) use kv::KvQuery;
 pub(crate) use log::LogQuery;
 pub(crate) use log_backup::BatchQuery;
@@ -114,6 +116,8 @@ pub(crate) enum Query {
     Await(Vec<(Bytes, Bounds)>),
     /// Lists one page of the logs whose names are in this range.
     Logs(Box<LogQuery>),
+    /// Lists one page of the offsets of Kafka's consumer groups.
+    Groups(Box<GroupsQuery>),
     /// Reads one page of the batches of logs, for a backup.
     Batches(Box<BatchQuery>),
     /// Builds the results of an applied transaction.
@@ -342,6 +346,9 @@ impl Query {
         if let Query::Prefix(query) = self {
             return query.bytes();
         }
+        if let Query::Groups(query) = self {
+            return query.bytes();
+        }
         if let Query::Kv(query) = self { query.bytes() } else { 0 }
     }
 }
@@ -395,6 +402,7 @@ impl View<'_> {
             Query::Logs(query) => {
                 Step::Done(Reply::Result(self.describe_logs(&query, &mut usage.budget)))
             }
+            Query::Groups(query) => query.step(self, &mut usage.budget),
             Query::Transaction(record) => self.transaction_results(record, usage)?.map(Reply::of),
             Query::ReadOnly(transaction) => self.read_only(transaction, usage)?,
             Query::Kv(query) => self.kv(query, usage)?,
@@ -593,6 +601,7 @@ pub(crate) fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> 
         Query::Await(_)
         | Query::Batches(_)
         | Query::Count(_)
+        | Query::Groups(_)
         | Query::Kv(_)
         | Query::KvGet { .. }
         | Query::LeasePage { .. }
@@ -628,6 +637,15 @@ fn fetch_for_transaction(record: TxnRecord, missing: page::MissingValues) -> Box
 /// Returns the fetch after which a read of a prefix continues.
 fn fetch_for_prefix(query: Box<PrefixQuery>, missing: page::MissingValues) -> Box<Fetch> {
     Fetch::new(Partial::Prefix(query), missing)
+}
+
+/// Returns the step that decodes the next values of a group or a topic, after it has fetched the
+/// missing ones.
+fn step_for_groups(query: Box<GroupsQuery>, missing: Option<page::MissingValues>) -> Step<Reply> {
+    match missing {
+        None => Step::Unlocked(Unlocked::Groups(query).into()),
+        Some(missing) => Step::NeedsValues(Fetch::new(Partial::Groups(query), missing)),
+    }
 }
 
 /// Returns the step that converts a page of a prefix once the state is unlocked.

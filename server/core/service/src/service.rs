@@ -29,7 +29,7 @@ use crate::inbox::Inbox;
 use crate::limits::admission::Shares;
 use crate::limits::budget::{Budget, ClientUsage, Holder, Reservation};
 use crate::limits::inline_slots::InlineSlots;
-use crate::read::MergeCache;
+use crate::read::{GroupCache, MergeCache};
 use crate::watch::MatchPass;
 
 mod availability;
@@ -131,6 +131,7 @@ pub struct Service {
     /// Caches [`Service::has_history`], which locks the state, once it is true.
     pub(crate) has_history: AtomicBool,
     pub(crate) merges: MergeCache,
+    pub(crate) groups: GroupCache,
     pub(crate) limits: Limits,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node: u64,
@@ -170,6 +171,7 @@ impl Service {
             user_changes: tokio::sync::Mutex::default(),
             has_history: AtomicBool::new(false),
             merges: MergeCache::default(),
+            groups: GroupCache::default(),
             limits,
             cluster_id,
             node,

@@ -1,10 +1,13 @@
-//! The names of the logs that make up a Kafka topic.
+//! The names of the logs that make up a Kafka topic or group.
 //!
 //! Partition P of the topic T is the log `T/P`. The topic exists while the log `@topic/T` does, whose
 //! last message describes it. No topic has `@` or `/` in its name.
 
 /// The prefix of the logs that describe topics.
 pub const TOPIC_RECORDS: &str = "@topic/";
+
+/// The log of a consumer group has this prefix, followed by the group's ID.
+pub const GROUP_LOGS: &str = "@group/";
 
 /// Returns the name of the log that describes a topic.
 pub fn topic_record_name(topic: &[u8]) -> Vec<u8> {

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use records::group::PREFIX;
-use service::topics::{Permission, Verb};
+use service::topics::{DESCRIBE_GROUP, GROUP_LOGS, Permission, Verb};
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -20,7 +19,7 @@ pub(super) enum Access {
 impl Access {
     /// Returns the log of the group `id`, if the client has this access to it.
     pub(super) async fn check(self, client: &mut Client, id: &str) -> Result<Bytes, ResponseError> {
-        let log = [PREFIX, id].concat();
+        let log = [GROUP_LOGS, id].concat();
         if !protocol::is_log_name(log.as_bytes()) || log.contains("*/consumers/") {
             return Err(ResponseError::InvalidGroupId);
         }
@@ -50,7 +49,7 @@ impl Access {
 
     fn permissions(self, log: &[u8]) -> Vec<Permission<'_>> {
         let verbs: &[Verb] = match self {
-            Access::Describe => &[Verb::Read, Verb::Write],
+            Access::Describe => &DESCRIBE_GROUP,
             Access::Change => &[Verb::Write],
         };
         verbs.iter().map(|verb| Permission::key(*verb, log)).collect()

@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
     GroupId, ListGroupsRequest, ListGroupsResponse,
 };
 use protocol::KeyRange;
-use records::group::PREFIX;
+use service::topics::GROUP_LOGS;
 
 use super::access::Access;
 use super::coordinator::Coordinator;
@@ -117,7 +117,7 @@ pub(super) async fn summaries(
     mut is_wanted: impl FnMut(&[u8]) -> bool,
 ) -> Result<Vec<ListedGroup>, ResponseError> {
     coordinator.check_role().await?;
-    let (mut groups, mut names) = (Vec::new(), KeyRange::prefix(PREFIX));
+    let (mut groups, mut names) = (Vec::new(), KeyRange::prefix(GROUP_LOGS));
     loop {
         let page = log::list(&coordinator.broker.service, names.clone()).await;
         let (mut logs, more) = page.map_err(|_| ResponseError::CoordinatorNotAvailable)?;
@@ -147,7 +147,7 @@ async fn summary(
     };
     Ok(found.map(|(state, protocol_type)| {
         ListedGroup::default()
-            .with_group_id(GroupId(copy(&String::from_utf8_lossy(&log[PREFIX.len()..]))))
+            .with_group_id(GroupId(copy(&String::from_utf8_lossy(&log[GROUP_LOGS.len()..]))))
             .with_protocol_type(protocol_type)
             .with_group_state(state.into())
     }))

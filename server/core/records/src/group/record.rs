@@ -139,6 +139,19 @@ impl<T: Text> Record<T> {
             _ => return None,
         })
     }
+
+    /// Drops the members and the metadata of offsets.
+    pub(super) fn strip(&mut self) {
+        match self {
+            Record::Membership(membership) => *membership = Membership::default(),
+            Record::Committed(_, offsets) => {
+                for (_, offset) in offsets {
+                    offset.metadata = T::default();
+                }
+            }
+            Record::Deleted(..) => {}
+        }
+    }
 }
 
 impl<T: Text> Member<T> {
@@ -209,6 +222,19 @@ impl<T: Text> Stored<T> {
     pub fn offsets(&self) -> impl Iterator<Item = (T, Vec<(i32, Offset<T>)>)> {
         let topics = self.offsets.iter();
         topics.map(|(topic, offsets)| (topic.clone(), offsets.clone().into_iter().collect()))
+    }
+
+    /// Iterates over the offsets with their topics and partitions, from one partition on.
+    pub fn offsets_from<'a>(
+        &'a self,
+        first: &'a T,
+        partition: u32,
+    ) -> impl Iterator<Item = (&'a T, u32, &'a Offset<T>)> {
+        let partition = i32::try_from(partition).unwrap_or(i32::MAX);
+        self.offsets.range::<T, _>(first..).flat_map(move |(topic, offsets)| {
+            let offsets = offsets.range(if topic == first { partition } else { 0 }..);
+            offsets.map(move |(partition, offset)| (topic, partition.cast_unsigned(), offset))
+        })
     }
 
     /// Returns the sum of [`Offset::bytes`].

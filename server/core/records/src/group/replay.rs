@@ -34,6 +34,8 @@ pub struct Replay<T> {
     stored: Option<Stored<T>>,
     /// The first position and the bytes of a change whose last part has not followed yet.
     unfinished: Option<(u64, Vec<u8>)>,
+    /// Whether the state omits the members and the metadata of offsets.
+    has_only_offsets: bool,
 }
 
 impl Part<'_> {
@@ -50,6 +52,11 @@ impl Part<'_> {
 }
 
 impl<T: Text> Replay<T> {
+    /// Creates a replay that keeps neither the members nor the metadata of offsets.
+    pub fn of_offsets() -> Replay<T> {
+        Replay { has_only_offsets: true, ..Replay::default() }
+    }
+
     /// Takes the message at `position`, and returns the snapshot that it completes, if any. Fails
     /// with the position of the first invalid message.
     pub fn push(&mut self, position: u64, part: Part<'_>) -> Result<Option<Snapshot>, u64> {
@@ -68,12 +75,27 @@ impl<T: Text> Replay<T> {
         }
         let (stored, mut records) = (self.stored.as_mut().ok_or(first)?, change.as_slice());
         while !records.is_empty() {
-            stored.apply(Record::decode(&mut records).ok_or(first)?);
+            let mut record = Record::decode(&mut records).ok_or(first)?;
+            if self.has_only_offsets {
+                record.strip();
+            }
+            stored.apply(record);
         }
         Ok(part.is_of_snapshot().then_some(Snapshot { position: first, bytes: change.len() }))
     }
 
+    /// Returns the estimated memory of the offsets and of an unfinished change.
+    pub fn bytes(&self) -> usize {
+        self.stored.as_ref().map_or(0, Stored::offset_bytes)
+            + self.unfinished.as_ref().map_or(0, |(_, change)| change.len())
+    }
+
     /// Returns the state after the complete changes, if there are any.
+    pub fn stored(&self) -> Option<&Stored<T>> {
+        self.stored.as_ref()
+    }
+
+    /// Like [`Replay::stored`], but consumes the replay.
     pub fn into_stored(self) -> Option<Stored<T>> {
         self.stored
     }

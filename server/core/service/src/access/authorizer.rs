@@ -393,6 +393,7 @@ impl Authorizer {
             }),
             Query::Await(logs) => logs.iter().try_for_each(|(log, _)| self.check_log_read(log)),
             Query::Logs(query) => self.check_log_query(query),
+            Query::Groups(query) => self.check_log_query(&LogQuery::List(query.logs().clone())),
             Query::Batches(query) => self.check_batch_query(query),
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => self.check_watch(&watch.range),
@@ -507,6 +508,12 @@ impl Authorizer {
             permissions.permits(permission) && self.may_see_deleted_logs(permissions, permission)
         };
         self.is_open || self.user == ADMINISTRATOR || self.permissions.as_ref().is_some_and(allows)
+    }
+
+    /// Returns the permissions by which a list is filtered, or `None` if the client has all.
+    pub(crate) fn restriction(&self) -> Option<Arc<UserPermissions>> {
+        let has_all = self.is_open || self.user == ADMINISTRATOR;
+        (!has_all).then(|| self.permissions.clone().unwrap_or_default())
     }
 
     /// Checks access to the keys of logs, which stay in the history after the last log is deleted.

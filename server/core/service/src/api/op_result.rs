@@ -65,6 +65,7 @@ impl OpResult {
                 OVERHEAD_BYTES + producers.iter().map(ProducerStatus::encoded_bytes).sum::<usize>()
             }
             OpResult::Log(LogResponse::PrefixPage(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
+            OpResult::Log(LogResponse::Groups(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
             OpResult::Log(LogResponse::Batches(page)) => OVERHEAD_BYTES + page.encoded_bytes(),
             OpResult::Topic(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             OpResult::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),

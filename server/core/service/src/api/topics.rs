@@ -5,12 +5,15 @@ use bytes::Bytes;
 use protocol::{StoredBatch, kind};
 use records::CheckedBatch;
 pub use state::{
-    CompactionStep, ExtentInfo, LogCompaction, LogHold, Permission, TOPIC_RECORDS, Verb,
-    is_within_limits, topic_record_name,
+    CompactionStep, ExtentInfo, GROUP_LOGS, LogCompaction, LogHold, Permission, TOPIC_RECORDS,
+    Verb, is_within_limits, topic_record_name,
 };
 
 /// A fetch returns at most this many bytes, or else one batch.
 pub const FETCH_BYTES_MAX: usize = 4 << 20;
+
+/// Each of these verbs on the log of a group lets a client describe the group and read its offsets.
+pub const DESCRIBE_GROUP: [Verb; 2] = [Verb::Read, Verb::Write];
 
 /// An operation on partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]

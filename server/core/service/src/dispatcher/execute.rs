@@ -84,7 +84,8 @@ impl<S: ReplySink> Dispatcher<S> {
         let compared = compared_log(&request);
         match (
             valid.and_then(|()| {
-                plan_log(request, &self.authorizer, &self.service.merges, &mut self.commands)
+                let caches = (&self.service.merges, &self.service.groups);
+                plan_log(request, &self.authorizer, caches, &mut self.commands)
             }),
             compared,
         ) {

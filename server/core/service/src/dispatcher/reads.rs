@@ -17,7 +17,7 @@ use crate::api::op_result::OpResult;
 use crate::api::sink::ReplySink;
 use crate::limits::budget::{Pool, SMALL_BYTES};
 use crate::read::{
-    Fetch, LOCKED_BYTES, Reply, Step, Unlocked, Usage, View, answer_exceeds, explain,
+    Fetch, LOCKED_BYTES, Query, Reply, Step, Unlocked, Usage, View, answer_exceeds, explain,
 };
 
 /// A connection lets other tasks run after about this many bytes of replies.
@@ -169,7 +169,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Like [`Dispatcher::answer_from`], with the permissions that the connection has now.
     #[inline]
     fn run_step(&mut self, reader: &Reader, state: &State, read: Read) -> Option<Deferred> {
-        let Read { pending, query } = read;
+        let Read { pending, mut query } = read;
         let applied = query.applied_revision();
         if let Err(error) = self
             .authorizer
@@ -182,6 +182,9 @@ impl<S: ReplySink> Dispatcher<S> {
             let certainty = if applied.is_some() { Certainty::Done } else { error.certainty };
             self.fail(pending, Error { certainty, ..error });
             return None;
+        }
+        if let Query::Groups(query) = &mut query {
+            query.restrict(self.authorizer.restriction());
         }
         let is_short = self.share.is_nearly_full();
         if is_short && answer_exceeds(state, &query, SMALL_BYTES) {

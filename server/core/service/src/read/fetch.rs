@@ -9,6 +9,7 @@ use protocol::{Certainty, Error, ErrorCode, Item, Response};
 
 use super::batch_page::UnfinishedBatches;
 use super::errors::explain;
+use super::groups::GroupsQuery;
 use super::kv::KvQuery;
 use super::log_page::{UnfinishedPage, convert_records};
 use super::log_prefix::PrefixQuery;
@@ -39,6 +40,8 @@ pub(super) enum Partial {
     Log(UnfinishedPage),
     /// A read of the logs under a prefix.
     Prefix(Box<PrefixQuery>),
+    /// A list of the offsets of groups.
+    Groups(Box<GroupsQuery>),
     /// A page of batches for a backup.
     Batches(UnfinishedBatches),
     /// The pages of several partitions.
@@ -69,6 +72,7 @@ impl Fetch {
             Partial::Log(_) | Partial::Prefix(_) | Partial::Batches(_) | Partial::Partitions(_) => {
                 self.bytes()
             }
+            Partial::Groups(query) => query.bytes() + self.bytes(),
             Partial::Result(_) => 0,
         }
     }
@@ -97,6 +101,7 @@ impl Fetch {
             Partial::Result(result) => Step::Done(result),
             Partial::Kv(query) => Step::Unfinished(Query::Kv(query)),
             Partial::Transaction(record) => Step::Unfinished(Query::Transaction(record)),
+            Partial::Groups(query) => query.end_round()?,
             Partial::Log(page) => Step::Done(convert_records(page.finish()?)?),
             Partial::Prefix(query) => query.end_round()?,
             Partial::Partitions(pages) => Step::Done(pages.finish()?),
@@ -112,6 +117,7 @@ impl Fetch {
             // The reads have set their watches, so they must not be repeated.
             Partial::Result(OpResult::Znode(_)) => Error { certainty: Certainty::Done, ..error },
             Partial::Result(_)
+            | Partial::Groups(_)
             | Partial::Log(_)
             | Partial::Prefix(_)
             | Partial::Batches(_)
@@ -150,6 +156,7 @@ impl Partial {
                     .for_each(|it| it.for_each_data(&mut |data| visit(data)));
             }
             Partial::Result(_) => unreachable!("only these results have values"),
+            Partial::Groups(query) => query.values_mut().for_each(visit),
             Partial::Kv(query) => query.for_each_new_value(visit),
             Partial::Transaction(record) => record.for_each_value(visit),
             Partial::Batches(it) => it.values.iter_mut().for_each(|value| visit(&mut value.bytes)),

@@ -4,6 +4,7 @@ use engine::{Pin, Reader};
 use protocol::{Error, LogPage, RANGE_PAGE_BYTES_MAX, Response};
 
 use super::fetch::{Fetch, Partial};
+use super::groups::GroupsQuery;
 use super::kv::KvQuery;
 use super::log_page::convert_records;
 use super::log_prefix::PrefixQuery;
@@ -23,6 +24,8 @@ pub(crate) enum Unlocked {
     Page(LogPage),
     /// Take a page from a window that has record batches.
     Prefix(Box<PrefixQuery>),
+    /// Decode the next messages of a group or a topic.
+    Groups(Box<GroupsQuery>),
 }
 
 impl Unlocked {
@@ -34,6 +37,7 @@ impl Unlocked {
             // The batches may grow to a full page.
             Unlocked::Page(_) => RANGE_PAGE_BYTES_MAX,
             Unlocked::Prefix(query) => query.bytes(),
+            Unlocked::Groups(query) => query.bytes(),
         }
     }
 
@@ -44,6 +48,7 @@ impl Unlocked {
             Unlocked::Reply(result) => return Step::Done(OpResult::Kv(result)),
             Unlocked::Page(page) => return done(convert_records(page)),
             Unlocked::Prefix(query) => return done(query.convert_page()),
+            Unlocked::Groups(query) => return query.end_round().unwrap_or_else(|it| done(Err(it))),
         };
         let mut page = Page::new(0);
         query.copy_listing(reader, &mut page);

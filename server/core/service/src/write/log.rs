@@ -2,8 +2,8 @@
 
 use bytes::BytesMut;
 use protocol::{
-    Batch, Consistency, Error, ErrorCode, LogAction, LogOperation, LogRequest, LogWrite, Operation,
-    Origin,
+    Batch, Consistency, Error, ErrorCode, GroupScan, LogAction, LogOperation, LogRequest, LogWrite,
+    Operation, Origin,
 };
 use records::{CheckedBatch, RecordsError};
 use replica::SpaceNeed;
@@ -12,14 +12,14 @@ use state::{CommandRef, LOG_KEYS, RELEASE_0_2_LEVEL, encode_log_write};
 use super::reserved_keys::hide_in_operations;
 use super::{CommandWriter, Plan, plan_write};
 use crate::access::authorizer::Authorizer;
-use crate::read::{BatchQuery, LogQuery, MergeCache, PrefixQuery, Query};
+use crate::read::{BatchQuery, GroupCache, GroupsQuery, LogQuery, MergeCache, PrefixQuery, Query};
 
 /// Decides how to execute a valid request. For a write, checks its batches and the permissions, and
 /// encodes its command into `bytes`.
 pub(crate) fn plan_log(
     request: LogRequest,
     authorizer: &Authorizer,
-    merges: &MergeCache,
+    (merges, groups): (&MergeCache, &GroupCache),
     bytes: &mut BytesMut,
 ) -> Result<Plan, Error> {
     let query = match request {
@@ -37,6 +37,10 @@ pub(crate) fn plan_log(
         LogRequest::Scan(scan) => Query::Batches(Box::new(BatchQuery::Scan(scan))),
         LogRequest::Changes(changes) => Query::Batches(Box::new(BatchQuery::Changes(changes))),
         LogRequest::ReadPrefix(read) => Query::Prefix(Box::new(PrefixQuery::new(read, merges)?)),
+        LogRequest::Groups(GroupScan { consistency, logs, from }) => {
+            let query = Query::Groups(Box::new(GroupsQuery::new(logs, from, groups)));
+            return Ok(Plan::Read(query, consistency));
+        }
         _ => unreachable!("the protocol crate of this release has no other request for logs"),
     };
     Ok(Plan::Read(query, Consistency::Linearizable))

@@ -68,6 +68,12 @@ impl LogView<'_> {
         (self.count_from(position), now_ms.saturating_sub(time_ms))
     }
 
+    /// Returns the age at the time `now_ms` of the oldest of the last `count` retained messages, or
+    /// 0 if there is none.
+    pub fn age_of_last(&self, count: u64, now_ms: u64) -> u64 {
+        if count == 0 { 0 } else { self.lag(self.start_of_last(count), now_ms).1 }
+    }
+
     /// Returns the prefix whose consumers this log stores, if it stores any.
     pub(crate) fn consumed_prefix(&self) -> Option<&[u8]> {
         prefix_of_log_name(self.name()).filter(|_| self.last() == 0)

@@ -128,7 +128,7 @@ fn keys(name: &'static str) -> Vec<Request> {
 }
 
 /// The requests that need a permission for the name of one log.
-fn logs(name: &'static str) -> [LogRequest; 10] {
+fn logs(name: &'static str) -> [LogRequest; 11] {
     let write = |action| LogRequest::Write(LogWrite::new(name, [action]));
     let read = |consumer| {
         LogRequest::Read(LogRead {
@@ -149,6 +149,11 @@ fn logs(name: &'static str) -> [LogRequest; 10] {
         read(Some(("consumer".into(), 1))),
         LogRequest::List(KeyRange::prefix(name)),
         read_prefix(name),
+        LogRequest::Groups(protocol::GroupScan {
+            consistency: protocol::Consistency::Linearizable,
+            logs: KeyRange::prefix(name),
+            from: protocol::GroupPlace::default(),
+        }),
         LogRequest::Producers { log: name.into(), names: KeyRange::all() },
         LogRequest::Preview { log: name.into(), change },
     ]

@@ -76,6 +76,7 @@ impl Authorizer {
             | Query::Partitions(_)
             | Query::Await(_)
             | Query::Logs(_)
+            | Query::Groups(_)
             | Query::Batches(_)
             | Query::Readers
             | Query::Lease(_)

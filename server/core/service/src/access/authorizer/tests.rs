@@ -9,7 +9,9 @@ use super::*;
 use crate::api::kv;
 use crate::api::topics::{Bounds, Fetch, PartitionRead};
 use crate::authenticator::Proof;
-use crate::read::{Count, MergeCache, PrefixQuery, ReadOnlyTxn, TxnRecord};
+use crate::read::{
+    Count, GroupCache, GroupsQuery, MergeCache, PrefixQuery, ReadOnlyTxn, TxnRecord,
+};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
 /// names in `b..d`.
@@ -157,8 +159,14 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     for (range, is_within) in ranges() {
         let scan = Scan::new(range.clone());
         let count = Count::new(range.clone(), 0.into());
+        let groups = GroupsQuery::new(
+            range.clone(),
+            protocol::GroupPlace::default(),
+            &GroupCache::default(),
+        );
         queries.extend([
             (Query::Scan(scan.clone()), READ_KEYS, is_within),
+            (Query::Groups(Box::new(groups)), READ_KEYS, is_within),
             (read_only(Operation::Read(scan.clone())), READ_KEYS, is_within),
             (Query::Logs(Box::new(LogQuery::List(range.clone()))), READ_KEYS, is_within),
             (Query::Count(count), READ_KEYS, is_within),
@@ -184,7 +192,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
         Query::Transaction(_), Query::ReadOnly(_), Query::Kv(_), Query::KvGet { .. },
         Query::Readers, Query::Locks { .. }, Query::Lock { .. }, Query::Log(_), Query::Logs(_),
-        Query::Prefix(_), Query::Partitions(_), Query::Await(_)
+        Query::Prefix(_), Query::Partitions(_), Query::Await(_), Query::Groups(_)
     ] but not [
         // Omitted, because the permissions for a lease depend on the keys that are attached to the
         // lease.

@@ -31,6 +31,8 @@ const NATIVE_WITHOUT_CONTENT: &str = "PING STATUS MEMBERS CHANGE_MEMBERS TRANSFE
     SESSION_OPEN SESSION_KEEP_ALIVE SESSION_CLOSE LOCK_ACQUIRE LOCK_RELEASE LOCK_QUERY LOCK_CLAIM \
     IMPORT LEASE_GRANT LEASE_REVOKE LEASES IMPORT_TREE SET_PRIORITY SET_QUOTA REMOVE_QUOTA CLIENTS \
     LOG_WRITE LOG_PREVIEW COMPARE_AND_SET SURVEY";
+/// The calls that name only Kafka's groups and their partitions, which the `kafka` crate tests.
+const NATIVE_FOR_KAFKA: &str = "LOG_GROUPS";
 /// The same for etcd's methods. Those of `Auth` name only users, roles and permissions.
 const ETCD_WITHOUT_CONTENT: &str = "KV/Compact Lease/LeaseGrant Lease/LeaseRevoke \
     Lease/LeaseKeepAlive Lease/LeaseLeases Lock/Lock Lock/Unlock Election/Campaign \
@@ -77,7 +79,9 @@ struct Received {
 /// The names of the calls that need a way.
 pub(super) fn calls_with_content() -> BTreeSet<String> {
     let is_in = |list: &str, name: &str| list.split(' ').any(|it| it == name);
-    let native = native_calls::all().into_values().filter(|it| !is_in(NATIVE_WITHOUT_CONTENT, it));
+    let native = native_calls::all()
+        .into_values()
+        .filter(|it| !is_in(NATIVE_WITHOUT_CONTENT, it) && !is_in(NATIVE_FOR_KAFKA, it));
     let etcd = (etcd_calls::all().into_iter())
         .filter(|path| !is_in(ETCD_WITHOUT_CONTENT, path.rsplit('.').next().unwrap()));
     let zookeeper = zookeeper_calls::all().into_values();
