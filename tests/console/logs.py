@@ -1,5 +1,7 @@
 """The Logs tab."""
 
+import struct
+
 from harness.checks import require
 
 from console.browser import Browser
@@ -31,6 +33,20 @@ def log_shows_its_retention_consumers_and_latest_messages(program: str, browser:
         browser.wait_for("The log does not exist", without="newest order")
 
 
+def log_shows_its_kafka_groups(program: str, browser: Browser) -> None:
+    # A snapshot in which the group has committed offset 1 of the native log `orders`.
+    snapshot = b"\x01\x07\x02" + struct.pack("<I6sIiQqiI", 6, b"orders", 1, 0, 0, 1, 0, 0)
+    with Nodes(program).running() as nodes:
+        nodes.feed("a\nb\nc\n", "log", "append", "orders", "--lines")
+        nodes.feed(snapshot.decode() + "\n", "log", "append", "@group/billing", "--lines")
+        browser.open(nodes.url("logs"))
+        browser.wait_for("unlimited\t1\t2\tnone", without="Some Kafka groups")
+        browser.click("orders")
+        browser.wait_for("Kafka group", "billing\t1\t2 messages", without="No consumers")
+        nodes.run("log", "append", "@group/billing", "garbage")
+        browser.wait_for("Some Kafka groups are unreadable", "No consumers")
+
+
 def names_and_messages_of_logs_are_text(program: str, browser: Browser) -> None:
     with Nodes(program).running() as nodes:
         nodes.feed(f"{MARKUP} message\n\x01\x02\n\n", "log", "append", MARKUP, "--lines")
@@ -53,4 +69,9 @@ def many_logs_are_listed_in_pages(program: str, browser: Browser) -> None:
         browser.wait_for("log/050", "log/059", without="log/060")
 
 
-CHECKS = [log_shows_its_retention_consumers_and_latest_messages, names_and_messages_of_logs_are_text, many_logs_are_listed_in_pages]
+CHECKS = [
+    log_shows_its_retention_consumers_and_latest_messages,
+    log_shows_its_kafka_groups,
+    names_and_messages_of_logs_are_text,
+    many_logs_are_listed_in_pages,
+]

@@ -25,6 +25,7 @@ use crate::metrics;
 use crate::ports::host_of;
 
 mod console;
+mod groups;
 mod history;
 mod host;
 mod http;

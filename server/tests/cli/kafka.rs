@@ -12,6 +12,7 @@ use self::wire::{API_VERSIONS, Metadata, batch, call, fetch, frame, metadata, pr
 use crate::support::http::{get_console, send};
 use crate::support::{Certificates, Cluster, Dir, Node, block_on, holdfast, layout, run, words};
 
+mod lag;
 mod wire;
 
 const UNKNOWN_TOPIC: i16 = 3;

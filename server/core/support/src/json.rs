@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use protocol::{
-    ClientLoad, ConsumerStatus, Expiry, Item, LockClaimant, LockMode, LockStatus, LogRetention,
-    LogStatus, NodeStatus, PeerState, PeerStatus, QuotaStatus, Role,
+    ClientLoad, ConsumerStatus, Expiry, GroupOffset, Item, LockClaimant, LockMode, LockStatus,
+    LogRetention, LogStatus, NodeStatus, PeerState, PeerStatus, QuotaStatus, Role,
 };
 use serde_json::{Map, Value, json};
 
@@ -260,8 +260,18 @@ pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
-/// Describes a log and its consumers. Their names are always UTF-8, so they need no `_hex` form.
-pub fn log_json(log: &LogStatus) -> Value {
+/// Describes a log with its consumers and the offsets of its Kafka groups. Their names are always
+/// UTF-8, so they need no `_hex` form.
+pub fn log_json(log: &LogStatus, offsets: &[&GroupOffset]) -> Value {
+    let group = |it: &GroupOffset| {
+        json!({
+            "name": String::from_utf8_lossy(&it.group),
+            "offset": it.offset,
+            "lag": it.lag,
+            "lag_ms": it.lag_ms,
+            "missed": it.has_missed,
+        })
+    };
     let consumer = |it: &ConsumerStatus| {
         json!({
             "name": String::from_utf8_lossy(&it.name),
@@ -281,6 +291,7 @@ pub fn log_json(log: &LogStatus) -> Value {
         "restoring": log.is_restoring,
         "producers": log.producers,
         "consumers": log.consumers.iter().map(consumer).collect::<Value>(),
+        "groups": offsets.iter().copied().map(group).collect::<Value>(),
     })
 }
 

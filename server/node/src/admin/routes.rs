@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::console::HttpClient;
 use super::page::{Page, TEXT};
-use super::{Admin, AdminPort, PROBE_TIMEOUT, readiness};
+use super::{Admin, AdminPort, PROBE_TIMEOUT, groups, readiness};
 use crate::metrics::{self, Snapshot};
 
 /// The liveness probe fails if the event loop has not run for this long. A healthy loop runs at
@@ -74,7 +74,8 @@ impl Admin {
         let tree = service.as_ref().map(|service| Znodes::of(service).stats());
         let logs = match service {
             Some(service) => {
-                let logs = service.survey_logs(LOG_SERIES_MAX).await;
+                let logs =
+                    service.survey_logs(LOG_SERIES_MAX, groups::survey(&service).await).await;
                 (Some(logs), self.has_client_tls || service.requires_login())
             }
             None => (None, true),

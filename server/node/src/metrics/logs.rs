@@ -23,14 +23,14 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         name: "holdfast_log_consumer_lag_messages",
         kind: Kind::Gauge,
         labels: &["log", "consumer"],
-        help: "Retained messages that each named consumer has not committed",
+        help: "Retained messages that each named consumer has not committed. For the Kafka group `@group/NAME`, the end offset minus the committed offset",
         read: |snapshot| per_consumer(snapshot, |consumer| consumer.lag.into()),
     },
     Metric {
         name: "holdfast_log_consumer_lag_seconds",
         kind: Kind::Gauge,
         labels: &["log", "consumer"],
-        help: "Age of the oldest retained message that each named consumer has not committed",
+        help: "Age of the oldest retained message that each named consumer or Kafka group has not committed",
         read: |snapshot| {
             per_consumer(snapshot, |it| Duration::from_millis(it.lag_ms).as_secs_f64().into())
         },
@@ -39,14 +39,14 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         name: "holdfast_log_overtaken_consumers",
         kind: Kind::Gauge,
         labels: &["log"],
-        help: "Named consumers of each log whose unread messages retention or a trim has discarded",
+        help: "Named consumers and Kafka groups of each log whose unread messages retention or a trim has discarded",
         read: |snapshot| per_log(snapshot, consumed_logs(snapshot), |log| log.overtaken_consumers),
     },
     Metric {
         name: "holdfast_overtaken_consumers",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Named consumers of all logs, including omitted ones, whose unread messages were discarded",
+        help: "Named consumers and Kafka groups of all logs, including omitted ones, whose unread messages were discarded",
         read: |snapshot| snapshot.logs.iter().map(|it| it.overtaken_consumers.into()).collect(),
     },
     Metric {
@@ -60,6 +60,13 @@ pub(super) const LOG_METRICS: &[Metric] = &[
             let counts = snapshot.logs.iter().flat_map(counts);
             counts.map(|(has_consumers, count)| Sample::labelled([&has_consumers], count)).collect()
         },
+    },
+    Metric {
+        name: "holdfast_omitted_groups",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Kafka groups whose lag is unknown, because their offsets are unreadable or beyond the limits of a scrape",
+        read: |snapshot| snapshot.logs.iter().map(|it| it.omitted_groups.into()).collect(),
     },
 ];
 

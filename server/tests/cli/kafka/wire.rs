@@ -1,4 +1,4 @@
-//! Just enough of Kafka's protocol to create a topic, and to produce and fetch one batch.
+//! Just enough of Kafka's protocol to create a topic, to produce and fetch one batch, and to commit.
 
 use std::io::{Read, Write};
 
@@ -10,6 +10,7 @@ const PRODUCE: (i16, i16) = (0, 3);
 const FETCH: (i16, i16) = (1, 4);
 /// A version without a flag for automatic creation, which it always allows.
 const METADATA: (i16, i16) = (3, 1);
+const OFFSET_COMMIT: (i16, i16) = (8, 2);
 /// `ApiVersions`, which needs no login.
 pub(super) const API_VERSIONS: (i16, i16) = (18, 0);
 
@@ -84,6 +85,25 @@ pub(super) fn fetch(
     assert!(aborted <= 0);
     assert_eq!(usize::try_from(response.get_i32()), Ok(response.len()));
     Ok((end, response))
+}
+
+/// Commits an offset for a group without members, or returns the error code.
+pub(super) fn commit(
+    address: &str,
+    group: &str,
+    partition: (&str, i32),
+    offset: i64,
+) -> Result<(), i16> {
+    let mut body = Vec::new();
+    body.put_i16(group.len().try_into().unwrap());
+    body.extend(group.as_bytes());
+    body.put_i32(-1); // No generation.
+    body.put_i16(0); // No member ID.
+    body.put_i64(-1); // The default retention.
+    body.extend(partition_list(partition));
+    body.put_i64(offset);
+    body.put_i16(0); // No metadata.
+    partition_result(&mut call(address, &frame(OFFSET_COMMIT, &body)))
 }
 
 /// Encodes a batch with one record, which has the key `17` and the header `source=shop`.

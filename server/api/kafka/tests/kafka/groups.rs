@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use crate::harness::{self, Brokers, Connection, OK, name, run_with, wait_ms};
 
 mod failover;
+mod lag;
 mod offsets;
 mod rebalances;
 mod simulation;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    Batch, BatchError, Error, ErrorCode, KeyRange, LogPage, LogRead, LogRequest, LogResponse,
-    LogStart, LogStatus, StoredBatch,
+    Batch, BatchError, Consistency, Error, ErrorCode, GroupPage, KeyRange, LogPage, LogRead,
+    LogRequest, LogResponse, LogStart, LogStatus, StoredBatch,
 };
 use serde_json::{Map, Value, json};
 use service::{Handle, Op, OpResult, Output};
@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::value::{insert_part, part_of};
 use super::{ROWS_MAX, unexpected_response};
+use crate::admin::groups;
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 20;
@@ -56,9 +57,11 @@ struct Search {
 
 /// Lists the first logs whose names are in `names`.
 pub(super) async fn list(handle: &mut Handle, names: KeyRange) -> Result<Value, Error> {
-    let (logs, more) = statuses(handle, names).await?;
-    let rows: Value = logs.iter().take(ROWS_MAX).map(log_json).collect();
-    Ok(json!({ "logs": rows, "more": more || logs.len() > ROWS_MAX }))
+    let (logs, more) = statuses(handle, names.clone()).await?;
+    let shown = &logs[..logs.len().min(ROWS_MAX)];
+    let end = shown.last().and_then(|last| KeyRange::key(last.name.clone()).end);
+    let (rows, omits_groups) = describe(handle, shown, KeyRange { end, ..names }).await?;
+    Ok(json!({ "logs": rows, "more": more || logs.len() > ROWS_MAX, "omits_groups": omits_groups }))
 }
 
 /// Returns a log's status with its last messages below the position `before`, or with its latest
@@ -82,7 +85,10 @@ pub(super) async fn log(handle: &mut Handle, name: Bytes, before: u64) -> Result
         }
     }
     let more = !search.found.is_empty() && search.end > search.first;
-    Ok(json!({ "log": log_json(&status), "messages": search.found, "more": more }))
+    let (log, omits_groups) = describe(handle, &[status], KeyRange::key(name)).await?;
+    Ok(
+        json!({ "log": log[0], "messages": search.found, "more": more, "omits_groups": omits_groups }),
+    )
 }
 
 /// Returns one part of the message at `position`, or `null` if the log has no such message.
@@ -185,6 +191,25 @@ async fn statuses(handle: &mut Handle, names: KeyRange) -> Result<(Vec<LogStatus
         return Err(unexpected_response());
     };
     Ok((logs, more))
+}
+
+/// Describes the logs in a range of names with their groups, and returns whether groups are missing.
+async fn describe(
+    handle: &mut Handle,
+    logs: &[LogStatus],
+    names: KeyRange,
+) -> Result<(Vec<Value>, bool), Error> {
+    if logs.is_empty() {
+        return Ok((Vec::new(), false));
+    }
+    let mut all = GroupPage::before_first();
+    let list = groups::list(handle, &names, Consistency::Linearizable, &mut all);
+    // Like the limit on pages, a timeout leaves the list incomplete.
+    timeout(QUORUM_TIMEOUT, list).await.unwrap_or(Ok(()))?;
+    let mut offsets = all.by_log();
+    let rows =
+        logs.iter().map(|log| log_json(log, &offsets.remove(&log.name[..]).unwrap_or_default()));
+    Ok((rows.collect(), all.next.is_some() || !all.unreadable.is_empty()))
 }
 
 /// Reads one page from `position` on. Returns `None` if the messages there have been discarded, or

@@ -1,11 +1,11 @@
-//! `holdfast log list`: shows the logs and their consumers.
+//! `holdfast log list`: shows the logs with their consumers, Kafka groups and producers.
 
 use std::ffi::OsString;
 
 use client::{Client, ProducerStatus};
-use protocol::{ConsumerStatus, ErrorCode, KeyRange, LogStatus};
+use protocol::{ConsumerStatus, ErrorCode, GroupOffset, GroupPage, KeyRange, LogStatus};
 use serde_json::{Value, json};
-use state::log_name_id;
+use state::{GROUP_LOGS, log_name_id};
 use support::json::log_json;
 use support::units::format_bytes;
 
@@ -20,13 +20,15 @@ Lists each log with its first retained position, its last position, the number a
 messages, and its retention limits. A second table has each consumer's position and lag, which is \
 the number of retained messages that it has not read. AGE is the age of the oldest of these \
 messages. MISSED shows whether messages were discarded before the consumer had read them. The \
-consumers of a prefix P are listed under the empty log `P*`. A third table has the number of \
-messages that each named producer has stored.
+consumers of a prefix P are listed under the empty log `P*`. A third table has the committed offset \
+of each Kafka group on each partition, and its lag, which is the end offset minus that offset. The \
+last table has the number of messages that each named producer has stored.
 
 The JSON output also has the ID that stands \
 for each name in the metrics of a cluster with authentication.
 
-Listing requires the permission to read all selected names.";
+Listing requires the permission to read all selected names. A group is shown if you may read or \
+write its log `@group/NAME`.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -35,9 +37,10 @@ Examples:
 
 const LOG_HEADINGS: [&str; 6] = ["NAME", "FIRST", "LAST", "MESSAGES", "SIZE", "RETENTION"];
 const CONSUMER_HEADINGS: [&str; 6] = ["LOG", "CONSUMER", "POSITION", "LAG", "AGE", "MISSED"];
+const GROUP_HEADINGS: [&str; 6] = ["LOG", "GROUP", "OFFSET", "LAG", "AGE", "MISSED"];
 const PRODUCER_HEADINGS: [&str; 3] = ["LOG", "PRODUCER", "MESSAGES"];
 
-/// List the logs with their sizes, consumers and producers
+/// List the logs with their sizes, consumers, Kafka groups and producers
 #[derive(Debug, clap::Args)]
 #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub(super) struct Args {
@@ -53,15 +56,26 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     let names = args.prefix.clone().map(bytes_of).map_or_else(KeyRange::all, KeyRange::prefix);
     let client = args.connect.cluster()?.client;
-    let logs = client.logs(names).await?;
+    let logs = client.logs(names.clone()).await?;
+    let groups = match client.group_offsets(names).await {
+        // A cluster with a node of 0.1.6 has no groups.
+        Err(error) if error.code() == ErrorCode::UnsupportedVersion => GroupPage::default(),
+        groups => groups?,
+    };
+    let offsets = groups.by_log();
+    let offsets_of = |log: &LogStatus| offsets.get(&log.name[..]).map_or(&[][..], Vec::as_slice);
     let mut producers = Vec::new();
     for log in &logs {
         producers.push(producers_of(&client, log).await?);
     }
     let with_producers = || logs.iter().zip(&producers);
     if args.output.format == ListFormat::Json {
-        let logs = with_producers().map(|(log, producers)| listed_json(log, producers.as_deref()));
-        Output::stdout().json(&json!({ "logs": logs.collect::<Value>() }))?;
+        let logs = with_producers()
+            .map(|(log, producers)| listed_json(log, offsets_of(log), producers.as_deref()));
+        let unreadable: Value =
+            groups.unreadable.iter().map(|it| String::from_utf8_lossy(it)).collect();
+        let list = json!({ "logs": logs.collect::<Value>(), "unreadable_groups": unreadable });
+        Output::stdout().json(&list)?;
         return Ok(Exit::Done);
     }
     let producer_rows = with_producers().flat_map(|(log, producers)| {
@@ -69,9 +83,11 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
             |it: &ProducerStatus| vec![escaped(&log.name), escaped(&it.name), it.count.to_string()];
         producers.iter().flatten().map(row)
     });
+    let group_rows = logs.iter().flat_map(offsets_of).copied().map(group_row);
     let mut tables = vec![
         Table::new(&LOG_HEADINGS).lines(logs.iter().map(log_row).collect()),
         Table::new(&CONSUMER_HEADINGS).lines(logs.iter().flat_map(consumer_rows).collect()),
+        Table::new(&GROUP_HEADINGS).lines(group_rows.collect()),
         Table::new(&PRODUCER_HEADINGS).lines(producer_rows.collect()),
     ];
     tables.retain(|table| !table.is_empty());
@@ -80,6 +96,13 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     for log in logs.iter().filter(|log| log.is_restoring) {
         let name = escaped(&log.name);
         notice(&format!("warning: log `{name}` is unavailable until its restore has finished"));
+    }
+    for group in &groups.unreadable {
+        let group = escaped(group);
+        notice(&format!(
+            "warning: offsets of group `{group}` are missing: the log `{GROUP_LOGS}{group}` or the \
+             record of one of its topics is corrupt or being restored"
+        ));
     }
     Ok(Exit::Done)
 }
@@ -117,23 +140,45 @@ fn log_row(log: &LogStatus) -> Vec<String> {
 
 fn consumer_rows(log: &LogStatus) -> impl Iterator<Item = Vec<String>> {
     log.consumers.iter().map(|ConsumerStatus { name, position, lag, lag_ms, has_missed }| {
-        let missed = if *has_missed { "yes" } else { "no" }.to_owned();
-        let age = if *lag == 0 {
-            "-".to_owned()
-        } else {
-            format_age(lag_ms.div_ceil(1_000).max(1).saturating_mul(1_000))
-        };
-        vec![escaped(&log.name), escaped(name), position.to_string(), lag.to_string(), age, missed]
+        progress_row([&log.name, name], *position, (*lag, *lag_ms), *has_missed)
     })
 }
 
+fn group_row(it: &GroupOffset) -> Vec<String> {
+    progress_row([&it.log, &it.group], it.offset, (it.lag, it.lag_ms), it.has_missed)
+}
+
+fn progress_row(
+    [log, reader]: [&[u8]; 2],
+    progress: u64,
+    (lag, lag_ms): (u64, u64),
+    has_missed: bool,
+) -> Vec<String> {
+    let missed = if has_missed { "yes" } else { "no" }.to_owned();
+    // The lag of a group includes discarded messages, which have no age.
+    let age = if lag == 0 || has_missed && lag_ms == 0 {
+        "-".to_owned()
+    } else {
+        format_age(lag_ms.div_ceil(1_000).max(1).saturating_mul(1_000))
+    };
+    vec![escaped(log), escaped(reader), progress.to_string(), lag.to_string(), age, missed]
+}
+
 /// Names are always UTF-8, so they need no `_hex` form.
-fn listed_json(log: &LogStatus, producers: Option<&[ProducerStatus]>) -> Value {
+fn listed_json(
+    log: &LogStatus,
+    offsets: &[&GroupOffset],
+    producers: Option<&[ProducerStatus]>,
+) -> Value {
     let producer = |it: &ProducerStatus| json!({ "name": String::from_utf8_lossy(&it.name), "messages": it.count });
-    let mut object = log_json(log);
+    let mut object = log_json(log, offsets);
     object["id"] = log_name_id(&log.name).into();
     for (index, consumer) in log.consumers.iter().enumerate() {
         object["consumers"][index]["id"] = log_name_id(&consumer.name).into();
+    }
+    for (index, offset) in offsets.iter().enumerate() {
+        let group_log = [GROUP_LOGS.as_bytes(), &offset.group].concat();
+        object["groups"][index]["id"] = log_name_id(&group_log).into();
     }
     object["named_producers"] =
         producers.map_or(Value::Null, |it| it.iter().map(producer).collect());

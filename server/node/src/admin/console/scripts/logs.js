@@ -1,6 +1,6 @@
 // The Logs tab: the list of logs, one log with its consumers and latest messages, and one message.
 
-import { element, figures, heading, link, note, span, table } from './dom.js'
+import { element, figures, heading, link, note, sentence, span, table } from './dom.js'
 import {
   bytes_of, counted, date_time, decoded, duration, encoded, exact_size, number, quoted, size,
 } from './format.js'
@@ -20,17 +20,25 @@ function log_link(log) {
   return link(href({ ...place, offset: undefined }), quoted(log.name))
 }
 
-const lag_max = ({ consumers }) =>
-  consumers.length > 0 ? number(Math.max(...consumers.map((it) => it.lag))) : '–'
+// The list of logs counts a Kafka group as a consumer.
+const readers = ({ consumers, groups }) => [...consumers, ...groups]
 
-function missed({ consumers }) {
-  const count = consumers.filter((it) => it.missed).length
+function lag_max(log) {
+  const lags = readers(log).map((it) => it.lag)
+  return lags.length > 0 ? number(lags.reduce((one, other) => Math.max(one, other))) : '–'
+}
+
+const omitted_groups = () =>
+  note(sentence('some Kafka groups are unreadable or omitted; run `holdfast log list`'))
+
+function missed(log) {
+  const count = readers(log).filter((it) => it.missed).length
   return count > 0 ? span('bad', counted(count, 'consumer')) : 'none'
 }
 
 const log_list = {
   url: ({ prefix, after }) => with_query('/console/logs', { prefix, after }),
-  draw: ({ logs, more }) => [
+  draw: ({ logs, more, omits_groups }) => [
     table(logs, {
       key: (log) => log.name,
       empty: 'No logs match.',
@@ -39,14 +47,21 @@ const log_list = {
         ['Messages', (log) => number(log.messages), 'number'],
         ['Size', (log) => size(log.bytes), 'number'],
         ['Retention', retention],
-        ['Consumers', (log) => number(log.consumers.length), 'number'],
+        ['Consumers', (log) => number(readers(log).length), 'number'],
         ['Highest lag', lag_max, 'number'],
         ['Missed messages', missed],
       ],
     }),
+    omits_groups && omitted_groups(),
     pager('after', more && encoded(logs.at(-1), 'name')),
   ],
 }
+
+const LAG_COLUMNS = [
+  ['Lag', (it) => counted(it.lag, 'message'), 'number'],
+  ['Oldest unread', (it) => (it.lag > 0 ? duration(it.lag_ms - (it.lag_ms % 1000)) : '–'), 'number'],
+  ['Missed messages', (it) => (it.missed ? span('bad', 'yes') : 'no')],
+]
 
 const consumer_table = (consumers) => table(consumers, {
   key: (it) => it.name,
@@ -54,9 +69,16 @@ const consumer_table = (consumers) => table(consumers, {
   columns: [
     ['Consumer', (it) => quoted(it.name), 'name'],
     ['Position', (it) => it.position, 'number'],
-    ['Lag', (it) => counted(it.lag, 'message'), 'number'],
-    ['Oldest unread', (it) => (it.lag > 0 ? duration(it.lag_ms - (it.lag_ms % 1000)) : '–'), 'number'],
-    ['Missed messages', (it) => (it.missed ? span('bad', 'yes') : 'no')],
+    ...LAG_COLUMNS,
+  ],
+})
+
+const group_table = (groups) => table(groups, {
+  key: (it) => it.name,
+  columns: [
+    ['Kafka group', (it) => quoted(it.name), 'name'],
+    ['Offset', (it) => it.offset, 'number'],
+    ...LAG_COLUMNS,
   ],
 })
 
@@ -77,7 +99,7 @@ const message_table = (messages) => table(messages, {
   ],
 })
 
-const log_view = ({ log, messages, more }) => [
+const log_view = ({ log, messages, more, omits_groups }) => [
   figures({
     Messages: number(log.messages),
     Bytes: number(log.bytes),
@@ -85,7 +107,9 @@ const log_view = ({ log, messages, more }) => [
     Retention: retention(log),
     'Named producers': number(log.producers),
   }),
-  consumer_table(log.consumers),
+  (log.consumers.length > 0 || log.groups.length === 0) && consumer_table(log.consumers),
+  log.groups.length > 0 && group_table(log.groups),
+  omits_groups && omitted_groups(),
   element('h3', {}, 'Messages, newest first'),
   log.restoring ? note('The log is unavailable until its restore ends.') : message_table(messages),
   pager('before', more && messages.at(-1).position, ['Latest messages', 'Older messages']),
