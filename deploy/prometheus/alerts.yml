@@ -196,14 +196,15 @@ groups:
           summary: "History was compacted before {{ $value }} named readers had read it"
           description: "`holdfast tail --readers` lists their positions. Resynchronize each reader, or remove an abandoned one with `holdfast tail --forget NAME`."
 
+      # A Kafka group counts once for each partition on which it has missed messages.
       - alert: HoldfastConsumerOvertaken
         expr: max without (instance, pod) (holdfast_overtaken_consumers) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Logs have discarded messages that {{ $value }} consumers had not read"
-          description: "`holdfast log list` shows which consumers have missed messages. Let the consumer skip the missed messages, or remove an abandoned one with `holdfast log forget`, and consider a longer retention."
+          summary: "Logs have discarded messages that {{ $value }} consumers or Kafka groups had not read"
+          description: "`holdfast log list` shows which consumers and Kafka groups have missed messages. Let them skip the missed messages, and consider a longer retention. Remove an abandoned consumer with `holdfast log forget`, and an abandoned group with `holdfast log delete @group/NAME`."
 
       - alert: HoldfastQuotaNearlyFull
         expr: max without (instance, pod) (holdfast_quota_keys / holdfast_quota_keys_max > 0.9 or holdfast_quota_bytes / holdfast_quota_bytes_max > 0.9)
