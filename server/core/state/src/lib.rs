@@ -149,7 +149,7 @@ pub use session::SessionView;
 pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, View, ViewProgress};
 pub use source::EntrySource;
 pub use store::{Order, RevisionError, ScannedKey};
-pub use topic_names::{GROUP_LOGS, TOPIC_RECORDS, topic_record_name};
+pub use topic_names::{GROUP_LOGS, TOPIC_RECORDS, group_as_consumer, topic_record_name};
 pub use transaction::sequential_key;
 pub use tuning::StateTuning;
 pub use value::ValueRef;

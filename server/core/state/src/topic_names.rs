@@ -3,6 +3,8 @@
 //! Partition P of the topic T is the log `T/P`. The topic exists while the log `@topic/T` does, whose
 //! last message describes it. No topic has `@` or `/` in its name.
 
+use protocol::{ConsumerStatus, GroupOffset};
+
 /// The prefix of the logs that describe topics.
 pub const TOPIC_RECORDS: &str = "@topic/";
 
@@ -22,4 +24,11 @@ pub(crate) fn partition_companions(log: &[u8]) -> Option<[Vec<u8>; 2]> {
     let partition = digits.parse().ok().filter(|number: &u32| number.to_string() == digits)?;
     let previous = format!("{topic}/{}", partition.saturating_sub(1));
     Some([topic_record_name(topic.as_bytes()), previous.into()])
+}
+
+/// Describes a group as a consumer of the partition, under the name of the group's log.
+pub fn group_as_consumer(group: &GroupOffset) -> ConsumerStatus {
+    let GroupOffset { offset: position, lag, has_missed, lag_ms, .. } = *group;
+    let name = [GROUP_LOGS.as_bytes(), &group.group].concat().into();
+    ConsumerStatus { name, position, lag, has_missed, lag_ms }
 }

@@ -8,6 +8,7 @@ mod delete;
 mod discard;
 mod follow;
 mod forget;
+mod groups;
 pub(crate) mod json;
 mod list;
 mod move_consumer;

@@ -5,7 +5,8 @@ use protocol::{ErrorCode, LOG_NAME_BYTES_MAX, prefix_log_name};
 use serde_json::json;
 use support::text::counted;
 
-use super::target::LogArgs;
+use super::groups::status_with_groups;
+use super::target::{LogArgs, not_found};
 use crate::escape::escaped;
 use crate::outcome::{Exit, Failure};
 
@@ -36,23 +37,22 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
-    let (log, status) = args.target.existing().await?;
+    let (client, name) = (args.target.connect.cluster()?.client, &args.target.name);
+    let status = status_with_groups(&client, name).await?.ok_or_else(|| not_found(name))?;
     let mut behind = status.consumers.iter().filter(|consumer| consumer.lag > 0);
     if let Some(first) = behind.next().filter(|_| !args.force) {
-        let (name, unread) = (escaped(&first.name), counted(first.lag, "unread message"));
+        let (consumer, unread) = (escaped(&first.name), counted(first.lag, "unread message"));
         let others = match behind.count() as u64 {
             0 => String::new(),
             count => format!(" (and {} behind)", counted(count, "more consumer")),
         };
-        let message =
-            format!("consumer `{name}` of log `{}` has {unread}{others}", args.target.name);
+        let message = format!("consumer `{consumer}` of log `{name}` has {unread}{others}");
         return Err(Failure::failed(message).hint(FORCE_HINT));
     }
     if !args.force && status.messages > 0 {
-        check_prefixes(&args.target.connect.cluster()?.client, &args.target.name, status.last)
-            .await?;
+        check_prefixes(&client, name, status.last).await?;
     }
-    log.delete().await?;
+    client.log(name).delete().await?;
     args.target.report(json!({ "deleted": true }))
 }
 

@@ -3,12 +3,13 @@
 use std::ffi::OsString;
 
 use client::{Client, ProducerStatus};
-use protocol::{ConsumerStatus, ErrorCode, GroupOffset, GroupPage, KeyRange, LogStatus};
+use protocol::{ConsumerStatus, ErrorCode, GroupOffset, KeyRange, LogStatus};
 use serde_json::{Value, json};
 use state::{GROUP_LOGS, log_name_id};
 use support::json::log_json;
 use support::units::format_bytes;
 
+use super::groups::group_offsets;
 use super::retention::{format_age, limit_texts};
 use crate::connect::{ConnectArgs, bytes_of, escaped, word_parser};
 use crate::outcome::{Exit, Failure};
@@ -57,11 +58,7 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
     let names = args.prefix.clone().map(bytes_of).map_or_else(KeyRange::all, KeyRange::prefix);
     let client = args.connect.cluster()?.client;
     let logs = client.logs(names.clone()).await?;
-    let groups = match client.group_offsets(names).await {
-        // A cluster with a node of 0.1.6 has no groups.
-        Err(error) if error.code() == ErrorCode::UnsupportedVersion => GroupPage::default(),
-        groups => groups?,
-    };
+    let groups = group_offsets(&client, names).await?;
     let offsets = groups.by_log();
     let offsets_of = |log: &LogStatus| offsets.get(&log.name[..]).map_or(&[][..], Vec::as_slice);
     let mut producers = Vec::new();

@@ -6,6 +6,7 @@ use support::json::retention_json;
 use support::units::{parse_bytes, parse_duration};
 
 use super::discard::Discard;
+use super::groups::status_with_groups;
 use super::retention::limit_texts;
 use super::target::LogArgs;
 use crate::outcome::{Exit, Failure};
@@ -55,9 +56,9 @@ pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
         print_limits(args, status.retention)?;
         return args.target.report(retention_json(status.retention));
     }
-    let (log, change) =
-        (args.target.log()?, RetentionChange { age_ms: args.age, bytes: args.bytes });
-    let before = log.status().await?;
+    let (client, name) = (args.target.connect.cluster()?.client, &args.target.name);
+    let (log, change) = (client.log(name), RetentionChange { age_ms: args.age, bytes: args.bytes });
+    let before = status_with_groups(&client, name).await?;
     let preview = log.preview_retention(change).await?;
     if !args.dry_run {
         log.retain(change).await?;

@@ -5,7 +5,8 @@ use protocol::{ErrorCode, LogStart};
 use serde_json::json;
 
 use super::discard::Discard;
-use super::target::LogArgs;
+use super::groups::status_with_groups;
+use super::target::{LogArgs, not_found};
 use crate::connect::position_arg;
 use crate::outcome::{Exit, Failure};
 
@@ -35,7 +36,9 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Exit, Failure> {
-    let (log, before) = args.target.existing().await?;
+    let (client, name) = (args.target.connect.cluster()?.client, &args.target.name);
+    let before = status_with_groups(&client, name).await?.ok_or_else(|| not_found(name))?;
+    let log = client.log(name);
     let discard = if args.dry_run {
         Discard::oldest(count_below(&log, args.before).await?, &before)
     } else {
