@@ -196,7 +196,16 @@ groups:
           summary: "History was compacted before {{ $value }} named readers had read it"
           description: "`holdfast tail --readers` lists their positions. Resynchronize each reader, or remove an abandoned one with `holdfast tail --forget NAME`."
 
-      # A Kafka group counts once for each partition on which it has missed messages.
+      # In these two alerts, a Kafka group counts once for each partition.
+      - alert: HoldfastConsumerLagging
+        expr: max without (instance, pod) (holdfast_lagging_consumers) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Retention will soon discard messages that {{ $value }} consumers or Kafka groups have not read"
+          description: "`holdfast log list` shows the lag of each consumer and Kafka group. Restart or speed up those that are behind, or lengthen the retention with `holdfast log retain`."
+
       - alert: HoldfastConsumerOvertaken
         expr: max without (instance, pod) (holdfast_overtaken_consumers) > 0
         for: 1m

@@ -313,6 +313,19 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
 
+  - name: a consumer approaches the retention limit and then catches up
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_lagging_consumers{job="holdfast",instance="a"}', values: 0 0 1 1 0}
+      - {series: 'holdfast_lagging_consumers{job="holdfast",instance="b"}', values: 0 0 1 1 0}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastConsumerLagging",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="holdfast",severity="warning"}', value: 1}]
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastConsumerLagging",alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+
   - name: one clock is wrong for five minutes
     interval: 1m
     input_series:

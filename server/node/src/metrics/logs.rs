@@ -50,6 +50,13 @@ pub(super) const LOG_METRICS: &[Metric] = &[
         read: |snapshot| snapshot.logs.iter().map(|it| it.overtaken_consumers.into()).collect(),
     },
     Metric {
+        name: "holdfast_lagging_consumers",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Named consumers and Kafka groups of all logs whose unread messages have reached 80% of a retention limit",
+        read: |snapshot| snapshot.logs.iter().map(|it| it.lagging_consumers.into()).collect(),
+    },
+    Metric {
         name: "holdfast_omitted_logs",
         kind: Kind::Gauge,
         labels: &["has_consumers"],

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use protocol::{ConsumerStatus, CursorKind, GroupOffset, GroupPage, KeyRange, LogStatus};
-use state::{GROUP_LOGS, LogView, State};
+use protocol::{ConsumerStatus, CursorKind, GroupPage, KeyRange, LogRetention, LogStatus};
+use state::{GROUP_LOGS, LogView, State, group_as_consumer};
 use tokio::task::yield_now;
 
 use super::Service;
@@ -28,6 +28,8 @@ pub struct LogSurvey {
     pub omitted_unconsumed: u64,
     /// The sum of [`LogSummary::overtaken_consumers`] over all logs, selected or not.
     pub overtaken_consumers: u64,
+    /// The number of consumers of all logs that are close to being overtaken by retention.
+    pub lagging_consumers: u64,
     /// The number of groups whose offsets were not all read.
     pub omitted_groups: u64,
     /// The number of logs and consumers in `consumed`.
@@ -119,6 +121,8 @@ impl LogSurvey {
         let log = LogSummary::of(status);
         let count = log.count();
         self.overtaken_consumers += log.overtaken_consumers;
+        let lagging = log.status.consumers.iter().filter(|it| is_lagging(&log.status, it));
+        self.lagging_consumers += lagging.count() as u64;
         if log.status.consumers.is_empty() {
             self.unconsumed.push(log);
         } else if has_room {
@@ -137,10 +141,8 @@ impl LogSurvey {
 impl Groups {
     fn of(page: GroupPage) -> Groups {
         let mut by_log = BTreeMap::<_, Vec<_>>::new();
-        for GroupOffset { group, log, offset, lag, has_missed, lag_ms } in page.offsets {
-            let name = [GROUP_LOGS.as_bytes(), &group].concat().into();
-            let consumer = ConsumerStatus { name, position: offset, lag, has_missed, lag_ms };
-            by_log.entry(log).or_default().push(consumer);
+        for group in &page.offsets {
+            by_log.entry(group.log.clone()).or_default().push(group_as_consumer(group));
         }
         let unreadable = page.unreadable.into_iter().collect();
         Groups { by_log, unreadable, first_unlisted: page.next.map(|next| next.group) }
@@ -165,4 +167,15 @@ impl LogSummary {
     fn count(&self) -> usize {
         1 + self.status.consumers.len()
     }
+}
+
+/// Returns whether the unread messages of a consumer have reached 4/5 of a retention limit. Their
+/// size is estimated from their number.
+fn is_lagging(log: &LogStatus, consumer: &ConsumerStatus) -> bool {
+    let LogRetention { age_ms, bytes } = log.retention;
+    let unread_bytes =
+        u128::from(log.bytes) * u128::from(consumer.lag) / u128::from(log.messages.max(1));
+    let is_near = |amount: u128, limit: u64| limit > 0 && amount * 5 >= u128::from(limit) * 4;
+    !consumer.has_missed
+        && (is_near(consumer.lag_ms.into(), age_ms) || is_near(unread_bytes, bytes))
 }
