@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 
 use engine::Location;
 use engine::tree::allocation_bytes;
-use protocol::{Batch, LogRetention};
+use protocol::{Batch, LogRetention, RecordsHeader};
 use smallvec::SmallVec;
 
 use super::gaps;
@@ -153,6 +153,8 @@ impl Extent {
         self.is_open()
             && batch.is_small()
             && it.batches < EXTENT_BATCHES_MAX
+            // A small batch that was compacted before its restore may have billions of offsets.
+            && it.messages.saturating_add(mark.messages) <= RecordsHeader::COMPACTED_COUNT_MAX
             // The byte count starts again after a trim has emptied the log.
             && mark.bytes_end == it.bytes_end + u64::from(mark.bytes)
             && fits(batch.position, it.first)

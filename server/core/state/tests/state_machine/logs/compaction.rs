@@ -32,14 +32,19 @@ fn pair_with(count: usize) -> (Pair, Vec<u64>) {
 /// Returns a batch whose records are all removed, with an offset for each of `positions`.
 fn emptied(positions: &[u64]) -> StoredBatch {
     let count = positions.len() as u64;
-    let mut records = vec![0; RecordsHeader::ATTRIBUTES_OFFSET + 2];
-    records.put_u32((count - 1).try_into().unwrap());
-    records.resize(RecordsHeader::BYTES, 0);
+    let records = without_records(count.try_into().unwrap());
     let (first, position) = (positions[0], positions[positions.len() - 1]);
     let spans = [(first, 1), (position, count - 1)].into_iter().filter(|(_, count)| *count > 0);
     let spans: Vec<_> =
         spans.map(|(position, count)| PlacedSpan { position, time_ms: 0, count }).collect();
     StoredBatch { position, time_ms: 0, bytes: Batch::of_records_in(&records, &spans).into() }
+}
+
+fn without_records(count: u32) -> Vec<u8> {
+    let mut records = vec![0; RecordsHeader::ATTRIBUTES_OFFSET + 2];
+    records.put_u32(count - 1);
+    records.resize(RecordsHeader::BYTES, 0);
+    records
 }
 
 fn operations(pair: &Pair, step: &CompactionStep) -> Bytes {
@@ -183,6 +188,21 @@ fn node_that_has_not_applied_a_replacement_neither_reuses_nor_supplies_its_batch
     let found = pair.stepping.state.log_value_for_peer(&wanted.key, revision).unwrap();
     let loaded = found.read.wanted.iter().map(|it| pair.stepping.log.read(it)).collect();
     assert_eq!((revision, found.finish(loaded)), (behind + 1, Some(emptied(&at[1..]).bytes)));
+}
+
+/// Regression: one extent took all these batches, and its count of messages overflowed.
+#[test]
+fn restored_batches_with_billions_of_offsets_get_separate_extents() {
+    let mut pair = Pair::at(SUPPORTED_LEVEL);
+    pair.write("log", [LogAction::BeginRestore { replace: false }]);
+    let (id, count) = (pair.node.state.revision(), 1 << 30);
+    for position in (1..=4).map(|number| number * u64::from(count)) {
+        let batch = Batch::of_records(&without_records(count), count).into();
+        let restore = LogAction::RestoreBatch { id, position, time_ms: 1, batch };
+        assert_eq!(abort_reason(pair.write("log", [restore])), None);
+    }
+    assert_eq!(pair.node.state.log(b"log").unwrap().end_offset(), 1 << 32);
+    assert!(is_sound(&mut pair.node.state));
 }
 
 #[test]
