@@ -82,9 +82,18 @@ pub(crate) async fn read(brokers: &Brokers, log: &str, mut start: LogStart) -> M
 }
 
 pub(crate) async fn read_prefix(brokers: &Brokers, prefix: &'static str) -> Messages {
+    read_prefix_with(brokers, prefix, async |_| {}).await
+}
+
+/// Like [`read_prefix`], and passes the number of pages so far to `between` before each later one.
+pub(crate) async fn read_prefix_with(
+    brokers: &Brokers,
+    prefix: &'static str,
+    mut between: impl AsyncFnMut(usize),
+) -> Messages {
     let (prefix, start, token) = (prefix.into(), LogStart::Beginning, Bytes::new());
     let mut read = PrefixRead { prefix, start, wait: false, skip: false, token, consumer: None };
-    let mut messages = Vec::new();
+    let (mut messages, mut pages) = (Vec::new(), 0);
     loop {
         let response = brokers.native(LogRequest::ReadPrefix(read.clone())).await.unwrap();
         let LogResponse::PrefixPage(page) = response else { panic!() };
@@ -93,6 +102,8 @@ pub(crate) async fn read_prefix(brokers: &Brokers, prefix: &'static str) -> Mess
             return messages;
         }
         (read.start, read.token) = (LogStart::Position(page.next), page.token);
+        pages += 1;
+        between(pages).await;
     }
 }
 

@@ -292,6 +292,32 @@ fn compaction_frees_a_full_disk() {
     });
 }
 
+/// Regression: the reader's merge got a second entry for the partition, and delivered `2` twice.
+#[test]
+fn prefix_reader_gets_each_message_once_if_its_next_one_is_removed_between_two_pages() {
+    run(1, async |brokers| {
+        let (client, large) = (&mut brokers.client(), "x".repeat(600_000));
+        create(client, "t", 1, &[EAGER[1]]).await;
+        put(client, 0, &["first=0"]).await.unwrap();
+        for _ in 0..4 {
+            append(brokers, "t/large", &[&large]).await;
+        }
+        put(client, 0, &["a=1"]).await.unwrap();
+        append(brokers, "other", &["takes a position"]).await;
+        put(client, 0, &["a=2"]).await.unwrap();
+        let compact = async |pages| {
+            if pages == 2 {
+                assert_eq!(set(client, "t", "cleanup.policy", "compact").await.0, OK);
+                wait_ms(ROUND_MS).await;
+                put(client, 0, &["b=3"]).await.unwrap();
+            }
+        };
+        let messages = native::read_prefix_with(brokers, "t/", compact).await;
+        let small = messages.into_iter().map(|it| it.1).filter(|value| value.len() == 1);
+        assert_eq!(small.collect::<Vec<_>>(), ["0", "2", "3"]);
+    });
+}
+
 /// Writes to three partitions through restarts, with a map that is too small for one pass. At any
 /// time, every reader must get only messages that were written, and the last value of every key.
 #[test]

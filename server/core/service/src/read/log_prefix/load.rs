@@ -5,7 +5,7 @@
 //! messages in between. A load then continues for several rounds, and its [`Window`] serves several
 //! pages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol::{Error, RANGE_PAGE_BYTES_MAX, StoredBatch};
@@ -25,6 +25,9 @@ pub(super) struct Load {
     last_entry: Option<Entry>,
     /// The next value of each log that has been loaded.
     next_values: BTreeSet<Entry>,
+    /// The last position that the loaded entries cover in each compacted log. Compaction moves the
+    /// positions of removed messages, so the merge may have several entries for such a log.
+    covered: BTreeMap<Bytes, u64>,
     /// The last position and the size of each loaded value that later values may still overlap.
     unpassed: BTreeSet<(u64, usize)>,
     loaded_bytes: usize,
@@ -37,7 +40,7 @@ pub(super) struct Load {
 impl Load {
     /// Estimates the memory of the load, apart from its values.
     pub(super) fn bytes(&self) -> usize {
-        (self.next_values.len() + self.unpassed.len()) * ENTRY_BYTES
+        (self.next_values.len() + self.covered.len() + self.unpassed.len()) * ENTRY_BYTES
     }
 
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
@@ -61,6 +64,15 @@ impl Load {
                 return Ok(());
             };
             let log = merge.open(view.state, &entry)?;
+            if unopened.as_ref() == Some(&entry)
+                && let Some(covered) = self.covered.get_mut(&entry.name)
+            {
+                let next = (*covered < entry.last).then(|| log.first_from(*covered + 1)).flatten();
+                *covered = entry.last.max(*covered);
+                self.next_values.extend(next.map(|position| Entry { position, ..entry }));
+                self.last_entry = std::mem::replace(&mut unopened, entries.next());
+                continue;
+            }
             let value = log.values_from(entry.position).next();
             let bytes = value.as_ref().map_or(0, |it| {
                 let overhead = StoredBatch::OVERHEAD_BYTES + size_of::<u32>() + entry.name.len();
@@ -81,6 +93,9 @@ impl Load {
             }
             if !self.next_values.remove(&entry) {
                 self.last_entry = std::mem::replace(&mut unopened, entries.next());
+                if log.compaction().is_some_and(|progress| progress.epoch > 0) {
+                    self.covered.insert(entry.name.clone(), entry.last);
+                }
             }
             let Some(value) = value else { continue };
             let last = value.content.last.position;

@@ -223,7 +223,8 @@ impl Merge {
         state.log_or_marker(name).map_or(Ok(()), |log| self.visit(&log, cost))
     }
 
-    /// Gives a log an entry, if it has a message to read. A second visit makes the same entry.
+    /// Gives a log an entry, if it has a message to read. A second visit makes the same entry, unless
+    /// compaction has removed that message.
     fn visit(&mut self, log: &LogView<'_>, cost: &mut usize) -> Result<(), Error> {
         *cost += LOG_COST;
         let name = || Bytes::copy_from_slice(log.name());
