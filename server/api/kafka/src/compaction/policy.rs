@@ -62,17 +62,20 @@ impl Policy {
         let [archived, last] = last;
         let archived_bytes = archived.as_ref().map_or(0, bytes_upto);
         let held_bytes = bytes_upto(last.as_ref()?) - archived_bytes;
-        let last = if held_bytes > HELD_BYTES_MAX.max(archived_bytes) { last } else { archived }?;
+        let awaits_agents = held_bytes <= HELD_BYTES_MAX.max(archived_bytes);
+        let last = if awaits_agents { archived } else { last }?;
         let clean = progress.clean_offset.max(bounds.start);
         let is_dirty = first_dirty.filter(|_| clean < last.offsets.end).is_some_and(|it| {
             let dirty_bytes = it.bytes + it.later_bytes - last.later_bytes;
             let age_ms = now_ms.saturating_sub(*it.times_ms.start());
             self.is_due(dirty_bytes, bytes_upto(&last), age_ms, hold == LogHold::NONE)
         });
-        // A scan that has read a superseded message must also find its tombstone.
+        // A scan that has read a superseded message must also find its tombstone. An agent before the
+        // revision of the tombstones would be told of a gap too.
         let removes_tombstones = progress.tombstones_offset > 0
             && progress.skipped_offset <= bounds.start
             && progress.tombstones_revision <= hold.trimmed_upto
+            && (progress.tombstones_revision <= hold.appended_upto || !awaits_agents)
             && progress.tombstones_ms.saturating_add(self.tombstone_ms) <= now_ms;
         let tombstones_revision = if removes_tombstones { progress.tombstones_revision } else { 0 };
         (is_dirty || removes_tombstones).then(|| Plan {

@@ -318,6 +318,27 @@ fn prefix_reader_gets_each_message_once_if_its_next_one_is_removed_between_two_p
     });
 }
 
+/// Regression: removing the tombstone raised the progress's revision above that of the agent.
+#[test]
+fn expired_tombstone_causes_no_gap_for_a_backup_agent_that_is_behind() {
+    run(1, async |brokers| {
+        let client = &mut brokers.client();
+        create(client, "t", 1, &[EAGER[0], EAGER[1], ("delete.retention.ms", "0")]).await;
+        put(client, 0, &["a=1", "a"]).await.unwrap();
+        let agent = &mut brokers.service(1).connect_front_end(Api::Native);
+        let commit = |revision| Request::KeepPlace { reader: "holdfast/backup/a".into(), revision };
+        let after = revision(brokers);
+        agent.call(commit(after)).await.unwrap();
+        wait_ms(ROUND_MS).await;
+        put(client, 0, &["b=1"]).await.unwrap();
+        let changes = LogChanges { after, revision: revision(brokers), from: LogPlace::default() };
+        assert_eq!(batches(brokers, LogRequest::Changes(changes)).await.logs[0].missed, None);
+        agent.call(commit(revision(brokers))).await.unwrap();
+        wait_ms(ROUND_MS).await;
+        assert_eq!(contents(client).await, ["2:b=1"]);
+    });
+}
+
 /// Writes to three partitions through restarts, with a map that is too small for one pass. At any
 /// time, every reader must get only messages that were written, and the last value of every key.
 #[test]
