@@ -96,11 +96,16 @@ impl Pass<'_> {
         while offset < self.plan.dirty.end {
             let extent = self.topics.extent_at(self.log, id, offset);
             let is_eligible = |it: &ExtentInfo| it.offsets.end <= self.plan.eligible.end;
-            let Some(extent) = extent.filter(|it| it.offsets.start <= offset && is_eligible(it))
-            else {
+            let Some(extent) = extent.filter(is_eligible) else {
                 self.write(group).await?;
                 return Err(Stop::Changed(offset));
             };
+            if extent.offsets.start > offset {
+                // Retention may delete the first extent of a busy partition during every pass.
+                offset = extent.offsets.start;
+                (reader, group) = (Reader::new(self.log, id, offset), Group::default());
+                continue;
+            }
             let next = self.filter(&mut reader, &extent).await?;
             if extent.offsets.start < offset {
                 // Replacing an extent that a trim has cut would lose what a backup may still need.

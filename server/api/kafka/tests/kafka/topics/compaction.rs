@@ -1,6 +1,7 @@
 //! Compacted topics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::records::Record;
@@ -10,6 +11,7 @@ use protocol::{
 };
 use service::simulated::Cluster;
 use service::{Api, Topics};
+use tokio::time::{Instant, sleep_until};
 
 use super::admin::*;
 use crate::harness::{
@@ -74,6 +76,13 @@ fn message(record: &Record) -> String {
 
 fn revision(brokers: &Brokers) -> u64 {
     Topics::of(&brokers.service(brokers.leader())).revision()
+}
+
+/// Makes the next write take effect between the plan of the first round and its first step. The
+/// first client must have connected at `start`.
+async fn stall_first_round(brokers: &Brokers, start: Instant) {
+    sleep_until(start + Duration::from_millis(4_900)).await;
+    brokers.cluster().disk(1).stall(200_000);
 }
 
 async fn batches(brokers: &Brokers, request: LogRequest) -> BatchPage {
@@ -336,6 +345,22 @@ fn expired_tombstone_causes_no_gap_for_a_backup_agent_that_is_behind() {
         agent.call(commit(revision(brokers))).await.unwrap();
         wait_ms(ROUND_MS).await;
         assert_eq!(contents(client).await, ["2:b=1"]);
+    });
+}
+
+/// Regression: the pass ended at once, and so did every pass over a partition at its retention limit.
+#[test]
+fn pass_continues_behind_an_extent_that_is_deleted_after_its_plan() {
+    run(1, async |brokers| {
+        let (client, start) = (&mut brokers.client(), Instant::now());
+        create(client, "t", 1, &EAGER).await;
+        put(client, 0, &[&format!("big={}", "x".repeat(40_000))]).await.unwrap();
+        let before = logs(brokers, "t/").await[0].last + 1;
+        put(client, 0, &["a=1", "a=2"]).await.unwrap();
+        stall_first_round(brokers, start).await;
+        write_log(brokers, "t/0", LogAction::Trim { before }).await.unwrap();
+        wait_ms(1_000).await;
+        assert_eq!(contents(client).await, ["2:a=2"]);
     });
 }
 
