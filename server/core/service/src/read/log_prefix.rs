@@ -20,7 +20,8 @@ use self::window::Window;
 use super::errors::{abort_error, future_position};
 use super::page::Page;
 use super::{
-    LogWait, Query, Reply, STEP_COST_MAX, Step, Usage, View, fetch_for_prefix, unlocked_prefix,
+    LogWait, Query, Reply, STEP_COST_MAX, Step, Unlocked, Usage, View, fetch_for_prefix,
+    unlocked_prefix,
 };
 use crate::api::op_result::OpResult;
 
@@ -206,11 +207,14 @@ impl View<'_> {
                 return Ok(Step::Done(query.wait(reading)));
             }
         }
-        load.get_or_insert_default().begin_round(self, merge, window, &mut size)?;
+        let load = load.get_or_insert_default();
+        load.begin_round(self, merge, window, &mut size)?;
+        let has_compacted = load.has_compacted();
         usage.spend(size.cost);
         size.reserve(reading.bytes());
         query.reading = Some(reading);
         Ok(match size.into_missing(self.reader) {
+            None if has_compacted => Step::Unlocked(Unlocked::Round(query).into()),
             None => query.end_round()?.map(Reply::Result),
             Some(missing) => Step::NeedsValues(fetch_for_prefix(query, missing)),
         })

@@ -22,6 +22,8 @@ pub(crate) enum Unlocked {
     Reply(KvResult),
     /// Convert the record batches in a page of a log.
     Page(LogPage),
+    /// Add the values of a round to a window, which decompresses compacted batches.
+    Round(Box<PrefixQuery>),
     /// Take a page from a window that has record batches.
     Prefix(Box<PrefixQuery>),
     /// Decode the next messages of a group or a topic.
@@ -36,6 +38,7 @@ impl Unlocked {
             Unlocked::Reply(result) => result.estimated_bytes(),
             // The batches may grow to a full page.
             Unlocked::Page(_) => RANGE_PAGE_BYTES_MAX,
+            Unlocked::Round(query) => query.bytes() + RANGE_PAGE_BYTES_MAX,
             Unlocked::Prefix(query) => query.bytes(),
             Unlocked::Groups(query) => query.bytes(),
         }
@@ -47,6 +50,7 @@ impl Unlocked {
             Unlocked::Copy(query, pin) => (query, pin),
             Unlocked::Reply(result) => return Step::Done(OpResult::Kv(result)),
             Unlocked::Page(page) => return done(convert_records(page)),
+            Unlocked::Round(query) => return query.end_round().unwrap_or_else(|it| done(Err(it))),
             Unlocked::Prefix(query) => return done(query.convert_page()),
             Unlocked::Groups(query) => return query.end_round().unwrap_or_else(|it| done(Err(it))),
         };

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use protocol::{Error, RANGE_PAGE_BYTES_MAX, StoredBatch};
+use protocol::{Batch, Error, RANGE_PAGE_BYTES_MAX, StoredBatch};
 
 use super::merge::{ENTRY_BYTES, Entry, LOG_COST, Merge};
 use super::window::{LoadedValue, Window};
@@ -112,6 +112,15 @@ impl Load {
             let next = (last < entry.last).then(|| log.first_from(last + 1)).flatten();
             self.next_values.extend(next.map(|position| Entry { position, ..entry }));
         }
+    }
+
+    /// Returns whether a value of the round is loaded, and is a batch that the window decompresses.
+    pub(super) fn has_compacted(&self) -> bool {
+        let mut batches = self.values.iter().filter(|it| it.content.batches == 1);
+        batches.any(|it| {
+            Batch::has_records(&it.bytes)
+                && Batch::open(&it.bytes).is_ok_and(|it| it.is_compacted())
+        })
     }
 
     /// Moves the values of the round into the window. Returns whether the window is complete.

@@ -216,6 +216,9 @@ impl Window {
     ) -> Result<(), RecordsError> {
         let start = self.positions.start.max(*value.positions.start());
         let (last, end) = (batch.position, self.positions.end.min(value.positions.end() + 1));
+        if start >= end || start > last {
+            return Ok(());
+        }
         let Converted { batch, next } = for_native_reader(batch, start..end, 0)?;
         if next <= last && next < end {
             self.end_at(next);
