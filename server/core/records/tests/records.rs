@@ -346,3 +346,13 @@ fn producer_cannot_send_a_compacted_batch() {
     let sent = for_kafka(&compacted(CODECS[0], &[0, 1]), 0);
     assert_eq!(check(&sent), Err(RecordsError::Invalid("its count of records is wrong")));
 }
+
+#[test]
+fn restored_batch_whose_offsets_do_not_ascend_is_an_error() {
+    let records = [record(1, 0, b"first"), record(0, 0, b"second")].concat();
+    let bytes = Batch::of_records(&batch(0, 2, &records), 2).into();
+    let stored = StoredBatch { position: 2, time_ms: 7, bytes };
+    let error = RecordsError::Invalid("the offsets of its records do not ascend");
+    assert_eq!(to_native(stored.clone(), 0..u64::MAX, usize::MAX), Err(error));
+    assert!(Survivors::default().push(&stored, |_| true).is_err());
+}

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::MetadataRequest;
-use kafka_protocol::records::{Compression, RecordBatchEncoder, RecordEncodeOptions};
+use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions};
 use protocol::{
     Batch, BatchBuilder, ErrorCode, LogAction, LogRead, LogRequest, LogResponse, LogStart,
     LogWrite, Metadata, NewMessage, PrefixRead, RANGE_PAGE_BYTES_MAX, StoredBatch,
@@ -111,6 +111,11 @@ pub(crate) async fn read_prefix_with(
 fn compressed(label: char) -> (Vec<String>, Bytes) {
     let values: Vec<_> =
         (0..30).map(|it| format!("{label}{it:02}{}", "x".repeat(100_000))).collect();
+    let batch = gzipped(&records(&values.iter().map(String::as_str).collect::<Vec<_>>()));
+    (values, batch)
+}
+
+pub(crate) fn gzipped(records: &[Record]) -> Bytes {
     let options = RecordEncodeOptions { version: 2, compression: Compression::Gzip };
     let gzip = |plain: &mut BytesMut, out: &mut BytesMut, _| {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -118,11 +123,10 @@ fn compressed(label: char) -> (Vec<String>, Bytes) {
         out.extend(encoder.finish()?);
         Ok(())
     };
-    let (mut out, records) =
-        (BytesMut::new(), records(&values.iter().map(String::as_str).collect::<Vec<_>>()));
-    RecordBatchEncoder::encode_with_custom_compression(&mut out, &records, &options, Some(gzip))
+    let mut out = BytesMut::new();
+    RecordBatchEncoder::encode_with_custom_compression(&mut out, records, &options, Some(gzip))
         .unwrap();
-    (values, out.freeze())
+    out.freeze()
 }
 
 fn labels(values: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<(String, usize)> {

@@ -364,6 +364,53 @@ fn pass_continues_behind_an_extent_that_is_deleted_after_its_plan() {
     });
 }
 
+#[test]
+fn compacted_batch_that_exceeds_a_page_reaches_native_readers_whole() {
+    run(1, async |brokers| {
+        let (client, value) = (&mut brokers.client(), "x".repeat(100_000));
+        create(client, "t", 1, &EAGER).await;
+        let mut sent = records(&[value.as_str(); 14]);
+        for record in &mut sent {
+            record.key = Some((record.offset % 13).to_string().into());
+        }
+        produce(client, "t", 0, native::gzipped(&sent)).await.unwrap();
+        wait_ms(ROUND_MS).await;
+        let own = native::read(brokers, "t/0", LogStart::Beginning).await;
+        assert_eq!(own.len(), 13);
+        assert!(native::read_prefix(brokers, "t/").await == own);
+    });
+}
+
+#[test]
+fn tombstone_stays_for_a_scan_that_may_have_read_what_it_supersedes() {
+    run(1, async |brokers| {
+        let client = &mut brokers.client();
+        create(client, "t", 1, &[EAGER[0], EAGER[1], ("delete.retention.ms", "0")]).await;
+        put(client, 0, &["a=1", "a"]).await.unwrap();
+        let scan = LogScan { revision: revision(brokers), position: 0, logs: vec!["t/0".into()] };
+        for _ in 0..3 {
+            assert_eq!(batches(brokers, LogRequest::Scan(scan.clone())).await.logs[0].missed, None);
+            wait_ms(ROUND_MS / 2).await;
+        }
+        assert_eq!(contents(client).await, ["1:a"]);
+    });
+}
+
+#[test]
+fn messages_that_an_interrupted_pass_has_not_rewritten_stay_dirty() {
+    run(1, async |brokers| {
+        let (client, start) = (&mut brokers.client(), Instant::now());
+        create(client, "t", 1, &[EAGER[0], EAGER[1], ("delete.retention.ms", "0")]).await;
+        put(client, 0, &["a=1", "a"]).await.unwrap();
+        stall_first_round(brokers, start).await;
+        put(client, 0, &["b=1"]).await.unwrap();
+        wait_ms(1_000).await;
+        assert_eq!(contents(client).await, ["0:a=1", "1:a", "2:b=1"]);
+        wait_ms(ROUND_MS).await;
+        assert_eq!(contents(client).await, ["2:b=1"]);
+    });
+}
+
 /// Writes to three partitions through restarts, with a map that is too small for one pass. At any
 /// time, every reader must get only messages that were written, and the last value of every key.
 #[test]

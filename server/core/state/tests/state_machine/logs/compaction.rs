@@ -57,7 +57,8 @@ fn step(pair: &mut Pair, step: &CompactionStep) -> Option<AbortReason> {
 }
 
 fn save(pair: &mut Pair, epoch: u64, upto_position: u64) -> Option<AbortReason> {
-    let progress = LogCompaction { epoch, upto_position, upto_revision: 9, ..Default::default() };
+    let upto_revision = upto_position;
+    let progress = LogCompaction { epoch, upto_position, upto_revision, ..Default::default() };
     step(pair, &CompactionStep::Save(progress))
 }
 
@@ -137,7 +138,8 @@ fn saving_the_progress_fences_earlier_compactors() {
     assert_eq!(results, [Some(AbortReason::Fenced), None, Some(AbortReason::Fenced), None]);
     assert_eq!(replace(&mut pair, &at), Some(AbortReason::Fenced));
     let log = pair.node.state.log(b"log").unwrap();
-    assert_eq!(log.compaction().unwrap().upto_position, at[1]);
+    let progress = log.compaction().unwrap();
+    assert_eq!([progress.upto_position, progress.upto_revision], [at[1]; 2]);
     let first = CompactionStep::Save(LogCompaction { epoch: 1, ..LogCompaction::default() });
     let operations = operations(&pair, &first);
     pair.write("log", [LogAction::Delete]);
