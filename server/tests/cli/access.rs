@@ -16,6 +16,7 @@ mod hints;
 mod jwts;
 mod logs;
 mod ports;
+mod scram;
 mod secrets;
 
 /// Starts a node, writes `app/a`, and enables authentication by adding the administrator `root`.

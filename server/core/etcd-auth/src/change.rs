@@ -16,7 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Property, Relation};
 use state::{ADMIN_ROLE, Grant, Record, Verb, Verbs, is_valid_name};
-use support::password::PasswordHash;
+use support::password::{PasswordHash, scram_verifier};
 
 use crate::catalog::{Catalog, encode_number};
 use crate::error::AccessError;
@@ -97,7 +97,10 @@ pub enum Change {
 
 /// A hashed password that can be stored for a user.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewPassword(pub(crate) Bytes);
+pub struct NewPassword {
+    pub(crate) hash: Bytes,
+    scram_verifier: Option<Vec<u8>>,
+}
 
 /// The records that a change has read and written so far. All names are stored names.
 struct Edit<'a> {
@@ -114,16 +117,23 @@ impl NewPassword {
     /// Accepts a bcrypt hash in its text form. An empty hash matches no password.
     pub fn from_bcrypt(hash: &[u8]) -> Result<NewPassword, AccessError> {
         if hash.is_empty() {
-            return Ok(NewPassword(Bytes::from_static(LOCKED)));
+            return Ok(NewPassword { hash: Bytes::from_static(LOCKED), scram_verifier: None });
         }
         let hash = PasswordHash::from_bytes(hash).filter(PasswordHash::is_bcrypt);
         hash.map(NewPassword::from).ok_or(AccessError::HashInvalid)
+    }
+
+    /// Adds the SCRAM verifier of `password`, from which the hash was made. This is as slow as
+    /// hashing, and the result requires feature level 13.
+    #[must_use]
+    pub fn with_scram_verifier(self, password: &str) -> NewPassword {
+        NewPassword { scram_verifier: Some(scram_verifier(password, &self.hash)), ..self }
     }
 }
 
 impl From<PasswordHash> for NewPassword {
     fn from(hash: PasswordHash) -> NewPassword {
-        NewPassword(hash.to_bytes().into())
+        NewPassword { hash: hash.to_bytes().into(), scram_verifier: None }
     }
 }
 
@@ -247,7 +257,7 @@ impl<'a> Edit<'a> {
         // Delete leftover records, so that the new user inherits no role assignment or token that
         // was created while an earlier user of this name was being deleted.
         self.delete_records_of_user(user);
-        self.put(Record::User(user).to_key(), password.map_or_default(|it| it.0.clone()));
+        self.put_user(user, password);
         Ok(())
     }
 
@@ -261,13 +271,20 @@ impl<'a> Edit<'a> {
 
     fn change_password(&mut self, user: &str, password: &NewPassword) -> Result<(), AccessError> {
         let old = self.read(Record::User(user)).ok_or(AccessError::UserNotFound)?;
-        let locks_out = self.is_enabled && !old.is_empty() && password.0 == LOCKED;
+        let locks_out = self.is_enabled && !old.is_empty() && password.hash == LOCKED;
         if locks_out && native_administrators(self.catalog).contains(user) {
             return Err(AccessError::NativeAdministrator);
         }
-        let new = if old.is_empty() { Bytes::new() } else { password.0.clone() };
-        self.put(Record::User(user).to_key(), new);
+        self.delete_matching(|it| matches!(it, Record::Scram { user: name, .. } if name == user));
+        self.put_user(user, (!old.is_empty()).then_some(password));
         Ok(())
+    }
+
+    fn put_user(&mut self, user: &str, password: Option<&NewPassword>) {
+        self.put(Record::User(user).to_key(), password.map_or_default(|it| it.hash.clone()));
+        if let Some(verifier) = password.and_then(|it| it.scram_verifier.as_ref()) {
+            Record::scram_parts(user, verifier).for_each(|(key, part)| self.put(key, part.into()));
+        }
     }
 
     fn grant_role(&mut self, user: &str, role: &str) -> Result<(), AccessError> {
@@ -395,7 +412,7 @@ impl<'a> Edit<'a> {
     fn delete_records_of_user(&mut self, user: &str) {
         self.delete_matching(|record| {
             matches!(record, Record::User(name) | Record::Member { user: name, .. }
-                | Record::Token { user: name, .. } if name == user)
+                | Record::Scram { user: name, .. } | Record::Token { user: name, .. } if name == user)
         });
     }
 

@@ -165,7 +165,7 @@ impl Import {
         check_length(&user)?;
         let password = match password {
             Password::None => Bytes::new(),
-            Password::Hash(hash) => NewPassword::from_bcrypt(hash)?.0,
+            Password::Hash(hash) => NewPassword::from_bcrypt(hash)?.hash,
             Password::Native => return Err(AccessError::HashInvalid),
         };
         let roles: Result<Vec<_>, _> = roles.iter().map(|role| self.stored_role(role)).collect();

@@ -476,8 +476,8 @@ impl<'a> CommandRef<'a> {
     /// Returns the minimum cluster feature level at which this command may be written to the log. A
     /// feature level is a format version that all members support.
     pub fn level(&self) -> u16 {
-        // A cluster that can still roll back must not store a verb that earlier releases lack.
-        if self.grants_manage() { RELEASE_0_2_LEVEL } else { self.format_level() }
+        // A cluster that can still roll back must not store a record that earlier releases lack.
+        if self.stores_new_record() { RELEASE_0_2_LEVEL } else { self.format_level() }
     }
 
     /// Returns the minimum feature level at which an entry with this command is valid. Unlike

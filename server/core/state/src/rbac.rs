@@ -110,6 +110,7 @@ impl AccessControl {
                 Some(Record::Preparation) => rights.is_preparing = true,
                 Some(
                     Record::Role(_)
+                    | Record::Scram { .. }
                     | Record::Token { .. }
                     | Record::AuthRevision
                     | Record::Import

@@ -1,13 +1,18 @@
 //! Hashing of passwords and tokens.
 //!
 //! The native commands hash passwords with Argon2id. The etcd API uses bcrypt, so that users keep
-//! their passwords when they are imported from etcd or exported to it.
+//! their passwords when they are imported from etcd or exported to it. Neither hash can serve
+//! SCRAM, which has a verifier of its own.
 
 use std::ops::RangeInclusive;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
+
+pub use self::scram::{ScramHash, ScramKeys, scram_verifier};
+
+mod scram;
 
 /// The maximum length of a password that bcrypt can hash without truncation, in bytes.
 pub const BCRYPT_PASSWORD_BYTES_MAX: usize = 72;

@@ -173,6 +173,12 @@ impl Preflight {
         }
     }
 
+    /// Records that the restore writes SCRAM verifiers.
+    pub(crate) fn add_scram_verifiers(&mut self) {
+        self.needs_level
+            .get_or_insert_with(|| "cannot store the SCRAM verifiers of the users".to_owned());
+    }
+
     /// Records that the restore deletes what an interrupted restore has left of the log `name`.
     pub(crate) fn discard_log(&mut self, name: &[u8], size: Amount) {
         self.grow(name, Amount::ZERO - size);
@@ -206,7 +212,7 @@ impl Preflight {
         self.decide(figures, is_emptied).map_err(nothing_restored)
     }
 
-    /// Fails if the cluster's feature level is too low for a recorded log.
+    /// Fails if the cluster's feature level is too low for a recorded write.
     pub(crate) fn check_level(&self, figures: &NodeFigures) -> Result<(), Failure> {
         let level = figures.feature_level();
         let Some(problem) = self.needs_level.as_ref().filter(|_| level < RELEASE_0_2_LEVEL.into())

@@ -96,16 +96,17 @@ impl Records {
         tokens.collect()
     }
 
-    /// Returns the keys that store a user, its role memberships and its tokens.
+    /// Returns the keys that store a user, its SCRAM verifier, its role memberships and its tokens.
     ///
     /// Both `user remove` and `user add` delete these keys. `user add` does so because a token can
     /// outlive its user if it was created while the user was being removed. Such a token must not
     /// become valid for a new user of the same name.
     fn keys_of_user(&self, name: &str) -> Vec<Bytes> {
         self.keys_of(|record| match record {
-            Record::User(user) | Record::Member { user, .. } | Record::Token { user, .. } => {
-                *user == name
-            }
+            Record::User(user)
+            | Record::Scram { user, .. }
+            | Record::Member { user, .. }
+            | Record::Token { user, .. } => *user == name,
             Record::Preparation
             | Record::Role(_)
             | Record::Grant { .. }

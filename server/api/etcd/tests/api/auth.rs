@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use protocol::{ErrorCode, Login, Origin, Request};
 use service::auth::{AuthError, Claims, Identity};
+use service::simulated::Settings;
 use service::{Api, ClientCertificate, Credentials, Source};
 
 use crate::client::{Client, Stream};
@@ -271,6 +272,25 @@ async fn concurrent_changes_on_all_nodes_are_serialized() {
     let list: AuthRoleListResponse = clients[0].call("Auth/RoleList", ()).await.unwrap();
     assert_eq!(list.roles, ["0", "1", "2", "3"]);
     assert_eq!(status(&clients[0]).await.auth_revision, 5);
+}
+
+#[tokio::test]
+async fn password_gets_a_scram_verifier_only_from_its_feature_level() {
+    for (level, parts) in [(state::LOG_LEVEL, 0), (state::RELEASE_0_2_LEVEL, 4)] {
+        let mut settings = Settings::default();
+        settings.tuning.level_max = level;
+        let cluster = Cluster::with_settings(settings).await;
+        let state = cluster.simulated().service(1).state().clone();
+        cluster.until(|| state.read().level() == level).await;
+        let request = AuthUserAddRequest {
+            name: "app".into(),
+            password: PASSWORD.into(),
+            ..Default::default()
+        };
+        auth(&cluster.client(1).await, "UserAdd", request).await.unwrap();
+        let stored = state::Record::scram_keys("app").filter(|it| state.read().get(it).is_some());
+        assert_eq!(stored.count(), parts);
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use etcd_auth::{Catalog, Change, KeyPermission, Namespace, NewPassword};
 use protocol::{Error, ErrorCode, Operation, Origin, Request, Response};
-use state::{ItemRef, RESERVED_KEYS, Record, State, ValueRef};
+use state::{ItemRef, RELEASE_0_2_LEVEL, RESERVED_KEYS, Record, State, ValueRef};
 use support::password::PasswordHash;
 use support::random::random;
 
@@ -84,9 +84,12 @@ impl Users {
         self.identity.require_admin(&self.service).await?;
         let salt = random().map_err(|it| Error::not_done(ErrorCode::Internal, it.to_string()))?;
         let password = password.to_owned();
-        let hash = move || PasswordHash::bcrypt(&password, salt);
-        let hash = self.service.authenticator.run_hash(hash).await?;
-        hash.map(NewPassword::from).ok_or(AuthError::PasswordTooLong)
+        let has_scram = self.service.replica.read_state().level() >= RELEASE_0_2_LEVEL;
+        let hash = move || {
+            let hashed = NewPassword::from(PasswordHash::bcrypt(&password, salt)?);
+            Some(if has_scram { hashed.with_scram_verifier(&password) } else { hashed })
+        };
+        self.service.authenticator.run_hash(hash).await?.ok_or(AuthError::PasswordTooLong)
     }
 
     /// Applies a change atomically, and writes an audit line. Requires an administrator.

@@ -35,6 +35,7 @@ impl Credential {
             Record::User(user) => Some(Credential::of_password(user, mod_revision)),
             Record::Token { .. } => Some(Credential::of_token(key)),
             Record::Preparation
+            | Record::Scram { .. }
             | Record::Member { .. }
             | Record::Role(_)
             | Record::Grant { .. }

@@ -98,9 +98,13 @@ fn entries_of_earlier_levels_need_only_write() {
 }
 
 #[test]
-fn grant_of_manage_is_proposed_only_at_its_level() {
-    for (verb, needs_level) in [(Verb::Write, false), (Verb::Manage, true)] {
-        let (key, value) = (grant_key(&[verb]), Bytes::new());
+fn grant_of_manage_and_scram_verifier_are_proposed_only_at_their_level() {
+    for (key, needs_level) in [
+        (grant_key(&[Verb::Write]), false),
+        (grant_key(&[Verb::Manage]), true),
+        (Bytes::from(Record::Scram { part: 0, user: "u" }.to_key()), true),
+    ] {
+        let value = Bytes::new();
         let operations = encode_operations(&[Operation::put(key.clone(), "")]);
         let changes = encode_import_changes(&[ImportChange::Put {
             key: key.clone(),

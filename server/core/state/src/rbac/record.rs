@@ -1,8 +1,9 @@
 //! The encoding of access control records as reserved keys: users, roles, role assignments, grants,
-//! tokens, and the marker that postpones enforcement. Permissions depend only on keys, never on
-//! values. `docs/internals/state-format.md` specifies the layout.
+//! tokens, SCRAM verifiers, and the marker that postpones enforcement. Permissions depend only on
+//! keys, never on values. `docs/internals/state-format.md` specifies the layout.
 
 use super::permission::Verb;
+use crate::item::INLINE_BYTES_MAX;
 
 /// The start of the reserved key range, which stores users, roles and tokens. Applications are
 /// unlikely to use it, because numbers and hashes have at most 32 bytes.
@@ -24,7 +25,9 @@ const TOKEN: u8 = b't';
 const AUTH_REVISION: u8 = b'a';
 const TOKEN_EPOCH: u8 = b'e';
 const QUOTA: u8 = b'q';
+const SCRAM: u8 = b's';
 const TOKEN_HASH_BYTES: usize = 32;
+const SCRAM_PARTS: u8 = 4;
 
 /// An access control record, decoded from a key in the range that is reserved for such records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +40,14 @@ pub enum Record<'a> {
     Import,
     /// Defines a user. The key's value is the password hash, or empty if the user has no password.
     User(&'a str),
+    /// Stores a part of a user's SCRAM verifier as its value. Each part is small enough to stay in
+    /// memory, so that a login reads no disk. Requires feature level 13.
+    Scram {
+        /// The number of the part, from 0.
+        part: u8,
+        /// The name of the user.
+        user: &'a str,
+    },
     /// Assigns a role to a user.
     Member {
         /// The name of the user.
@@ -147,6 +158,7 @@ impl<'a> Record<'a> {
             Record::Import => (IMPORT, [&[], &[]]),
             Record::User(name) => (USER, [name.as_bytes(), &[]]),
             Record::Member { user, role } => (MEMBER, [user.as_bytes(), role.as_bytes()]),
+            Record::Scram { part, user } => (SCRAM, [std::slice::from_ref(part), user.as_bytes()]),
             Record::Role(name) => (ROLE, [name.as_bytes(), &[]]),
             Record::Grant { role, .. } => (GRANT, [role.as_bytes(), &[]]),
             Record::Token { hash, user } => (TOKEN, [hash, user.as_bytes()]),
@@ -192,6 +204,10 @@ impl<'a> Record<'a> {
                 Record::Quota { is_znode: *scope == b'z', name }
             }
             USER => Record::User(name(rest)?),
+            SCRAM => {
+                let (part, user) = rest.split_first().filter(|(part, _)| **part < SCRAM_PARTS)?;
+                Record::Scram { part: *part, user: name(user)? }
+            }
             ROLE => Record::Role(name(rest)?),
             MEMBER => {
                 let (user, role) = split(rest)?;
@@ -212,6 +228,18 @@ impl<'a> Record<'a> {
     /// Returns the common prefix of all user keys.
     pub fn users() -> Vec<u8> {
         [RESERVED_KEYS, &[USER]].concat()
+    }
+
+    /// Returns the keys of the parts of a user's SCRAM verifier, in order.
+    pub fn scram_keys(user: &str) -> impl Iterator<Item = Vec<u8>> {
+        (0..SCRAM_PARTS).map(move |part| Record::Scram { part, user }.to_key())
+    }
+
+    /// Returns the keys and values that store a user's SCRAM verifier.
+    pub fn scram_parts(user: &str, verifier: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        let parts = verifier.chunks(INLINE_BYTES_MAX);
+        assert_eq!(parts.len(), usize::from(SCRAM_PARTS), "a verifier replaces every part");
+        Record::scram_keys(user).zip(parts.map(<[u8]>::to_vec))
     }
 
     /// Returns the common prefix of the keys that assign roles to `user`.

@@ -127,6 +127,7 @@ fn records_round_trip_and_invalid_keys_are_rejected() {
     let records = [
         Record::Preparation,
         Record::User("größe"),
+        Record::Scram { part: 3, user: "u" },
         Record::Member { user: "u", role: "r" },
         Record::Role("r"),
         Record::Grant { role: "r", grant },
@@ -148,6 +149,7 @@ fn records_round_trip_and_invalid_keys_are_rejected() {
         own(b""),
         own(b"u"),
         own(b"p1"),
+        own(b"s\x04u"),
         own(b"ua b"),
         own(b"mu"),
         own(b"x1"),

@@ -102,6 +102,12 @@ impl Survey {
     fn add_access(&mut self, records: &[KeyRecord], preflight: &mut Preflight) {
         self.reserved_keys = records.len() as u64;
         self.enables_authentication = reserved::enables_authentication(records);
+        let is_verifier = |it: &KeyRecord| {
+            matches!(state::Record::of(&it.key), Some(state::Record::Scram { .. }))
+        };
+        if records.iter().any(is_verifier) {
+            preflight.add_scram_verifiers();
+        }
         let prefix = state::Record::users();
         let users = records.iter().filter(|record| record.key.starts_with(&prefix));
         let puts: Vec<_> = users.map(|record| reserved::put(record, 0)).collect();

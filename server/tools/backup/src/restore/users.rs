@@ -17,7 +17,9 @@ pub(super) fn merge(mut existing: ReservedKeys, records: &mut Vec<KeyRecord>) ->
     let users: BTreeSet<&str> = existing.records().filter_map(name).collect();
     let mut kept = BTreeSet::new();
     records.retain(|record| match Record::of(&record.key) {
-        Some(Record::User(user) | Record::Token { user, .. }) if users.contains(user) => {
+        Some(Record::User(user) | Record::Scram { user, .. } | Record::Token { user, .. })
+            if users.contains(user) =>
+        {
             kept.insert(user.to_owned());
             false
         }

@@ -378,6 +378,7 @@ fn remove(
             }
             Record::Preparation
             | Record::User(_)
+            | Record::Scram { .. }
             | Record::Token { .. }
             | Record::AuthRevision
             | Record::Import

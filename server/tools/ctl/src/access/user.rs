@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::{Client, Condition, ErrorCode, KeyRange, Lifetime, Operation, Property, Relation};
+use protocol::{Request, Response};
 use serde_json::{Value, json};
-use state::{ADMIN_ROLE, Record};
-use support::password::PasswordHash;
-use support::password::token_hash;
+use state::{ADMIN_ROLE, RELEASE_0_2_LEVEL, Record};
+use support::password::{PasswordHash, scram_verifier, token_hash};
 use support::random::random;
 
 use super::admins::{LastAdminArgs, Removal};
@@ -43,6 +43,9 @@ expire";
 const AUTH_DISABLED_NOTE: &str = "\
 authentication is still disabled, and every client has full access until a user has the role \
 admin";
+const NO_SCRAM_NOTE: &str = "\
+the cluster is below feature level 13, so this password does not work with SCRAM; for Kafka \
+clients that use SCRAM, set it again once all members are upgraded";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -159,8 +162,14 @@ struct PasswordArgs {
     new_password_file: Option<PathBuf>,
 }
 
+/// The stored forms of a new password.
+struct HashedPassword {
+    hash: Vec<u8>,
+    scram_verifier: Vec<u8>,
+}
+
 impl PasswordArgs {
-    fn hash(&self) -> Result<Vec<u8>, Failure> {
+    fn hash(&self) -> Result<HashedPassword, Failure> {
         let password = if let Some(path) = &self.new_password_file {
             secret::from_file(path)?
         } else {
@@ -177,7 +186,28 @@ impl PasswordArgs {
             warn("the new password starts or ends with whitespace, which is part of the password");
         }
         let salt = random().map_err(|error| Failure::failed(error.to_string()))?;
-        Ok(PasswordHash::new(&password, salt).to_bytes())
+        let hash = PasswordHash::new(&password, salt).to_bytes();
+        Ok(HashedPassword { scram_verifier: scram_verifier(&password, &hash), hash })
+    }
+}
+
+impl HashedPassword {
+    /// Returns the operations that store the password. They omit the SCRAM verifier while the
+    /// cluster can roll back to a release without SCRAM.
+    async fn operations(self, client: &Client, user: &str) -> Result<Vec<Operation>, Failure> {
+        let mut operations = vec![Operation::put(Record::User(user).to_key(), self.hash)];
+        let level = if let Response::Figures(figures) = client.call(Request::Figures).await? {
+            figures.iter().find(|it| it.name == "feature_level").map(|it| it.value)
+        } else {
+            None
+        };
+        if level >= Some(RELEASE_0_2_LEVEL.into()) {
+            let parts = Record::scram_parts(user, &self.scram_verifier);
+            operations.extend(parts.map(|(key, part)| Operation::put(key, part)));
+        } else {
+            note(NO_SCRAM_NOTE);
+        }
+        Ok(operations)
     }
 }
 
@@ -188,9 +218,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             add(&named, &role, (!no_password).then_some(&password), if_absent)
         }
         Command::Password { named, password } => {
-            let hash = password.hash()?;
-            let key = Record::User(&named.name).to_key();
-            update_user(&named, [Operation::put(key, hash)])?;
+            let hashed = password.hash()?;
+            update_user_with(&named, async |client| hashed.operations(client, &named.name).await)?;
             confirm(named.output, &json!({ "user": named.name, "password_changed": true }))
         }
         Command::Token { named, revoke: Some(given), .. } => revoke_token(&named, &given),
@@ -240,14 +269,17 @@ fn add(
         }
         let is_admin = roles.iter().any(|role| role == ADMIN_ROLE);
         let is_auth_disabled = records.is_auth_disabled();
-        let hash = password.map(PasswordArgs::hash).transpose()?.unwrap_or_default();
         let user = Record::User(name);
+        let puts = match password {
+            Some(password) => password.hash()?.operations(&client, name).await?,
+            None => vec![Operation::put(user.to_key(), "")],
+        };
         let members = roles.iter().map(|role| Record::Member { user: name, role }.to_key());
         let operations = records
             .keys_of_user(name)
             .into_iter()
             .map(Operation::delete)
-            .chain([Operation::put(user.to_key(), hash)])
+            .chain(puts)
             .chain(members.map(|member| Operation::put(member, "")));
         let operations = auth_switch_operations(is_auth_disabled, is_admin, &records)
             .into_iter()
@@ -312,12 +344,21 @@ fn note_missing_role(records: &Records, role: &str) {
 
 /// Applies `changes` in one transaction that fails if the user does not exist.
 fn update_user(
-    NameArgs { name, connect, .. }: &NameArgs,
+    named: &NameArgs,
     changes: impl IntoIterator<Item = Operation>,
+) -> Result<Exit, Failure> {
+    update_user_with(named, async |_| Ok(changes.into_iter().collect()))
+}
+
+/// Like [`update_user`], with changes that depend on the cluster.
+fn update_user_with(
+    NameArgs { name, connect, .. }: &NameArgs,
+    changes: impl AsyncFnOnce(&Client) -> Result<Vec<Operation>, Failure>,
 ) -> Result<Exit, Failure> {
     check_name("user", name)?;
     block_on(async {
         let client = connect.cluster()?.client;
+        let changes = changes(&client).await?;
         match change(&client, Record::User(name), true, changes).await {
             Err(failure) if failure.exit == Exit::ConditionFalse => Err(not_found("user", name)),
             done => done.map(|()| Exit::Done),

@@ -90,6 +90,7 @@ fn collisions(imported: &[KeyRecord], existing: &ReservedKeys) -> BTreeSet<Strin
         Record::Token { user, .. } => [Some(user), None],
         Record::Role(role) | Record::Grant { role, .. } => [None, Some(role)],
         Record::Preparation
+        | Record::Scram { .. }
         | Record::Import
         | Record::AuthRevision
         | Record::TokenEpoch
