@@ -13,38 +13,53 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use protocol::{Error, ErrorCode, Login};
-use service::authenticator::Caller;
+use service::authenticator::{Caller, ScramHash};
 use service::{Credentials, Service, Source};
 
+use self::scram::Scram;
 use crate::wire::{APIS, Call};
 
-const MECHANISMS: [(&str, Mechanism); 2] =
-    [("PLAIN", Mechanism::Plain), ("OAUTHBEARER", Mechanism::Bearer)];
+mod scram;
+
+const MECHANISMS: [(&str, Mechanism); 4] = [
+    ("PLAIN", Mechanism::Plain),
+    ("SCRAM-SHA-256", Mechanism::Scram(ScramHash::Sha256)),
+    ("SCRAM-SHA-512", Mechanism::Scram(ScramHash::Sha512)),
+    ("OAUTHBEARER", Mechanism::Bearer),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mechanism {
     /// A user and a password (RFC 4616).
     Plain,
+    /// A proof that the client knows a user's password (RFC 5802).
+    Scram(ScramHash),
     /// A token or a JWT (RFC 7628).
     Bearer,
 }
 
 /// The progress of a client that is not admitted yet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Default)]
 pub(crate) enum Exchange {
     #[default]
     NotStarted,
     /// The next request must be `SaslAuthenticate`.
-    AwaitsRequest(Mechanism),
-    /// After version 0 of the handshake, the next frame is the bare credential.
-    AwaitsToken(Mechanism),
+    AwaitsRequest(Expected),
+    /// After version 0 of the handshake, the next frame is a bare SASL message.
+    AwaitsToken(Expected),
+}
+
+/// The next SASL message of a client.
+pub(crate) enum Expected {
+    First(Mechanism),
+    ScramProof(Box<Scram>),
 }
 
 impl Exchange {
     /// Returns whether a request for this API belongs to the exchange.
-    pub(crate) fn takes(self, api: i16) -> bool {
+    pub(crate) fn takes(&self, api: i16) -> bool {
         let apis = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
-        self != Exchange::NotStarted || apis.map(|it| it as i16).contains(&api)
+        !matches!(self, Exchange::NotStarted) || apis.map(|it| it as i16).contains(&api)
     }
 
     /// Answers one frame. Returns the caller once it has logged in. After an error, the connection
@@ -55,36 +70,37 @@ impl Exchange {
         frame: Bytes,
         out: &mut BytesMut,
     ) -> io::Result<Option<Caller>> {
-        if let Exchange::AwaitsToken(mechanism) = *self {
-            let caller =
-                mechanism.authenticate(service, source, &frame).await.map_err(io::Error::other)?;
-            out.put_u32(0);
-            return Ok(Some(caller));
+        if let Exchange::AwaitsToken(expected) = self {
+            let (caller, reply) =
+                expected.answer(service, source, &frame).await.map_err(io::Error::other)?;
+            out.put_u32(reply.len().try_into().expect("a SASL message is short"));
+            out.put_slice(reply.as_bytes());
+            return Ok(caller);
         }
         let (call, body) = Call::open(frame)?;
-        match (call.api, *self) {
+        match (call.api, &mut *self) {
             (ApiKey::ApiVersions, Exchange::NotStarted) => api_versions(&call, out)?,
             (ApiKey::SaslHandshake, Exchange::NotStarted) => {
                 *self = handshake(&call, &call.decode(body)?, out)?;
             }
-            (ApiKey::SaslAuthenticate, Exchange::AwaitsRequest(mechanism)) => {
+            (ApiKey::SaslAuthenticate, Exchange::AwaitsRequest(expected)) => {
                 let request: SaslAuthenticateRequest = call.decode(body)?;
-                let caller = mechanism.authenticate(service, source, &request.auth_bytes).await;
                 let response = SaslAuthenticateResponse::default().with_error_message(None);
-                match &caller {
-                    Ok(_) => call.respond(&response, out)?,
-                    // Clients give up after this error, but reconnect after the end of a connection.
-                    Err(error) if error.code == ErrorCode::Unauthenticated => {
-                        let response = response
-                            .with_error_code(ResponseError::SaslAuthenticationFailed.code());
-                        call.respond(
-                            &response.with_error_message(Some(error.message.clone().into())),
-                            out,
-                        )?;
+                let error = match expected.answer(service, source, &request.auth_bytes).await {
+                    Ok((caller, reply)) => {
+                        call.respond(&response.with_auth_bytes(reply.into()), out)?;
+                        return Ok(caller);
                     }
-                    Err(_) => {}
+                    Err(error) => error,
+                };
+                // Clients give up after this error, but reconnect after the end of a connection.
+                if error.code == ErrorCode::Unauthenticated {
+                    let response = response
+                        .with_error_code(ResponseError::SaslAuthenticationFailed.code())
+                        .with_error_message(Some(error.message.clone().into()));
+                    call.respond(&response, out)?;
                 }
-                return caller.map(Some).map_err(io::Error::other);
+                return Err(io::Error::other(error));
             }
             _ => {
                 refuse_sasl(&call, out)?;
@@ -95,41 +111,50 @@ impl Exchange {
     }
 }
 
-impl Mechanism {
-    async fn authenticate(
-        self,
+impl Expected {
+    /// Takes a SASL message. Returns the caller if it has logged in, and the reply.
+    async fn answer(
+        &mut self,
         service: &Service,
         source: Source,
-        token: &[u8],
-    ) -> Result<Caller, Error> {
-        let login = str::from_utf8(token).ok().and_then(|token| self.parse(token));
-        let malformed = || {
-            Error::not_done(
-                ErrorCode::Unauthenticated,
-                "the SASL message is malformed, or asks to act as another user",
-            )
+        message: &[u8],
+    ) -> Result<(Option<Caller>, String), Error> {
+        let message = str::from_utf8(message).map_err(|_| malformed())?;
+        let login = match self {
+            Expected::First(Mechanism::Plain) => parse_plain(message),
+            Expected::First(Mechanism::Bearer) => parse_bearer(message),
+            Expected::First(Mechanism::Scram(hash)) => {
+                let (scram, reply) = Scram::start(service, *hash, message)?;
+                *self = Expected::ScramProof(Box::new(scram));
+                return Ok((None, reply));
+            }
+            Expected::ScramProof(scram) => {
+                let (caller, reply) = scram.finish((service, source), message).await?;
+                return Ok((Some(caller), reply));
+            }
         };
         let login = Some(login.ok_or_else(malformed)?);
-        service.authenticate(Credentials { login, source, ..Credentials::default() }).await
+        let credentials = Credentials { login, source, ..Credentials::default() };
+        Ok((Some(service.authenticate(credentials).await?), String::new()))
     }
+}
 
-    fn parse(self, token: &str) -> Option<Login> {
-        match self {
-            Mechanism::Plain => {
-                let (acts_as, rest) = token.split_once('\0')?;
-                let (user, password) = rest.split_once('\0')?;
-                let login =
-                    Login::Password { user: user.to_owned(), password: password.to_owned() };
-                (acts_as.is_empty() || acts_as == user).then_some(login)
-            }
-            Mechanism::Bearer => {
-                let authorization =
-                    token.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?;
-                let (scheme, token) = authorization.split_once(' ')?;
-                scheme.eq_ignore_ascii_case("Bearer").then(|| Login::Token(token.trim().to_owned()))
-            }
-        }
-    }
+fn parse_plain(message: &str) -> Option<Login> {
+    let (acts_as, rest) = message.split_once('\0')?;
+    let (user, password) = rest.split_once('\0')?;
+    let login = Login::Password { user: user.to_owned(), password: password.to_owned() };
+    (acts_as.is_empty() || acts_as == user).then_some(login)
+}
+
+fn parse_bearer(message: &str) -> Option<Login> {
+    let authorization = message.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?;
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("Bearer").then(|| Login::Token(token.trim().to_owned()))
+}
+
+fn malformed() -> Error {
+    let message = "the SASL message is malformed, or asks to act as another user";
+    Error::not_done(ErrorCode::Unauthenticated, message)
 }
 
 /// Lists the APIs. A client with a later version gets the list with an error in version 0, and asks
@@ -173,13 +198,15 @@ fn handshake(
             out,
         )?;
         return Err(io::Error::other(
-            "the SASL mechanism is not supported; use PLAIN or OAUTHBEARER",
+            "the SASL mechanism is not supported; use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or \
+             OAUTHBEARER",
         ));
     };
     call.respond(&response, out)?;
+    let expected = Expected::First(mechanism);
     Ok(if call.version == 0 {
-        Exchange::AwaitsToken(mechanism)
+        Exchange::AwaitsToken(expected)
     } else {
-        Exchange::AwaitsRequest(mechanism)
+        Exchange::AwaitsRequest(expected)
     })
 }

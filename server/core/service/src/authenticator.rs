@@ -11,11 +11,13 @@ use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode, Login};
 use state::{AccessControl, Record, State, ValueRef};
 use support::password::PasswordHash;
+pub use support::password::ScramHash;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 pub use self::caller::{Caller, Proof};
 pub use self::certificate::{CertificateRule, ClientCertificate};
+pub use self::scram::ScramChallenge;
 use self::throttle::{Attempt, RETRY_AFTER_MS, Throttle, WAIT_MS_MAX};
 use crate::api::source::{Api, Source};
 use crate::audit::{self, UNKNOWN_USER};
@@ -23,6 +25,7 @@ use crate::jwt::{JwtError, JwtLogin, Verifier, is_jwt};
 
 mod caller;
 mod certificate;
+mod scram;
 mod throttle;
 
 const CONCURRENT_HASHES_MAX: usize = 2;
@@ -60,6 +63,33 @@ pub enum Disclosure {
     At(u64),
     /// Close the connection without a result, because too many attempts of this client wait.
     Never,
+}
+
+/// How the secret of a login attempt is checked.
+enum Check {
+    /// A password must be hashed.
+    Password(PasswordHash, String),
+    /// Whether the secret is right is known already.
+    Done(bool),
+}
+
+/// The result of a login attempt that the throttle has let through.
+#[derive(Clone, Copy)]
+enum Verdict {
+    Right,
+    Wrong,
+    /// The secret is wrong, and the client has failed too often.
+    WrongAndPaced,
+}
+
+impl Verdict {
+    fn new(is_correct: bool, is_paced: bool) -> Verdict {
+        match (is_correct, is_paced) {
+            (true, _) => Verdict::Right,
+            (false, false) => Verdict::Wrong,
+            (false, true) => Verdict::WrongAndPaced,
+        }
+    }
 }
 
 /// Audits a login whose client has canceled it, so that a guesser cannot avoid the audit log.
@@ -246,12 +276,23 @@ impl Authenticator {
         let hash = stored.map(|stored| stored.hash.clone());
         let bytes = hash.as_ref().map(PasswordHash::to_bytes);
         let attempt = Attempt::new(source.host(), user, bytes.as_deref(), password.as_bytes());
+        let check = hash.map_or(Check::Done(false), |it| Check::Password(it, password.to_owned()));
+        match self.throttle(attempt, check).await? {
+            Verdict::Right => Ok(true),
+            Verdict::Wrong => Ok(false),
+            Verdict::WrongAndPaced => Err(too_many_failures()),
+        }
+    }
+
+    /// Checks an attempt when its turn has come, and records the result. Fails with a retryable
+    /// error if the attempt has waited too long.
+    async fn throttle(&self, attempt: Attempt, check: Check) -> Result<Verdict, Error> {
         let epoch = *self.epoch.get_or_init(Instant::now);
         let now_ms = move || u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
         let known_result = || {
             let is_correct = self.passwords.known_result(&attempt)?;
             let is_early = !is_correct && self.passwords.is_early_retry(&attempt, now_ms());
-            Some(if is_early { Err(too_many_failures()) } else { Ok(is_correct) })
+            Some(Ok(Verdict::new(is_correct, is_early)))
         };
         if let Some(result) = known_result() {
             return result;
@@ -269,31 +310,30 @@ impl Authenticator {
         if let Some(until_ms) = paced_until_ms {
             sleep_until(epoch + Duration::from_millis(until_ms)).await;
         }
-        let is_correct = if let Some(hash) = hash {
-            // Guesses from many addresses must leave a thread to the other users.
-            let share = if self.passwords.has_many_failures(&attempt, now_ms()) {
-                Some(hashing_permit(&self.paced_hashing).await?)
-            } else {
-                None
-            };
-            let (passwords, password) = (Arc::clone(&self.passwords), password.to_owned());
-            // The task records the result, so that a client cannot avoid that by disconnecting.
-            let verify = move || {
-                let _held = (turn, share);
-                let is_correct = passwords.has_succeeded(&attempt) || hash.verify(&password);
-                passwords.record(&attempt, is_correct, now_ms());
+        let is_correct = match check {
+            Check::Password(hash, password) => {
+                // Guesses from many addresses must leave a thread to the other users.
+                let share = if self.passwords.has_many_failures(&attempt, now_ms()) {
+                    Some(hashing_permit(&self.paced_hashing).await?)
+                } else {
+                    None
+                };
+                let passwords = Arc::clone(&self.passwords);
+                // The task records the result, so that a client cannot avoid that by disconnecting.
+                let verify = move || {
+                    let _held = (turn, share);
+                    let is_correct = passwords.has_succeeded(&attempt) || hash.verify(&password);
+                    passwords.record(&attempt, is_correct, now_ms());
+                    is_correct
+                };
+                self.run_hash(verify).await?
+            }
+            Check::Done(is_correct) => {
+                self.passwords.record(&attempt, is_correct, now_ms());
                 is_correct
-            };
-            self.run_hash(verify).await?
-        } else {
-            self.passwords.record(&attempt, false, now_ms());
-            false
+            }
         };
-        if is_correct || paced_until_ms.is_none() {
-            Ok(is_correct)
-        } else {
-            Err(too_many_failures())
-        }
+        Ok(Verdict::new(is_correct, paced_until_ms.is_some()))
     }
 }
 

@@ -11,3 +11,4 @@ mod native;
 mod produce;
 mod requests;
 mod topics;
+mod warnings;

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::api::source::Source;
 use crate::audit::{self, UNKNOWN_USER};
 use crate::authenticator::{
-    Caller, CertificateRule, ClientCertificate, Disclosure, REJECTION_DELAY, permissions_changed,
-    users_not_loaded,
+    Caller, CertificateRule, ClientCertificate, Disclosure, REJECTION_DELAY, ScramChallenge,
+    ScramHash, permissions_changed, users_not_loaded,
 };
 use crate::jwt::Verifier;
 use crate::limits::connection_slots::{EvictionClass, SlotHandle};
@@ -25,6 +25,8 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_USER_NAME: &str = "the client certificate contains no user name: the name must be a subject \
     alternative name (DNS, email or URI); the common name counts only with --certificate-names unified";
+
+const NO_VERIFIER: &str = "the password has no SCRAM verifier; set it again";
 
 /// The credentials that a client presented when it connected. The default is an anonymous client
 /// without TLS.
@@ -148,6 +150,43 @@ impl Service {
             error = self.confirm_rejection(error).await;
         }
         Err(error)
+    }
+
+    /// Begins a SCRAM login. The challenge does not show whether `user` exists.
+    pub fn scram_challenge(&self, hash: ScramHash, user: String) -> ScramChallenge {
+        ScramChallenge::new(&self.replica.read_state(), hash, user)
+    }
+
+    /// Checks a client's SCRAM proof for `auth_message`, under the rules for a password. Also
+    /// returns the server's signature.
+    pub async fn authenticate_scram(
+        &self,
+        source: Source,
+        challenge: &ScramChallenge,
+        auth_message: &[u8],
+        proof: &[u8],
+    ) -> Result<(Caller, Vec<u8>), Error> {
+        let state = &self.replica.state;
+        let claimed = audit::known_name(&state.read(), &challenge.user);
+        let checked =
+            self.authenticator.check_scram((source, claimed), challenge, auth_message, proof).await;
+        let mut error = match checked {
+            Ok(_) if challenge.is_outdated(&state.read()) => permissions_changed(),
+            Ok(caller) => {
+                self.check_initial_admin(&caller, &state.read())?;
+                return Ok((caller, challenge.keys.server_signature(auth_message)));
+            }
+            Err(error) => error,
+        };
+        if matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::TooManyRequests) {
+            let reason = if challenge.lacks_verifier() { NO_VERIFIER } else { &error.message };
+            audit::rejected(source, claimed, reason);
+        }
+        if error.code == ErrorCode::Unauthenticated {
+            error = self.confirm_rejection(error).await;
+        }
+        // A node that lagged has sent the wrong salt, so the client must start again.
+        Err(if challenge.is_outdated(&state.read()) { permissions_changed() } else { error })
     }
 
     /// Checks credentials against this node's state, which may lag.
