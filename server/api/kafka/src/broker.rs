@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use service::Service;
+use tokio::time::Instant;
 
 use crate::catalog::Catalog;
 use crate::failure::Failure;
@@ -13,13 +15,16 @@ pub(crate) struct Broker {
     pub(crate) service: Arc<Service>,
     pub(crate) options: Arc<Options>,
     pub(crate) catalog: Catalog,
+    /// When this node last logged that it cannot assign a producer ID.
+    pub(crate) producer_id_warned_at: Mutex<Option<Instant>>,
     layout: LayoutCache,
 }
 
 impl Broker {
     pub(crate) fn new(service: Arc<Service>, options: Arc<Options>) -> Arc<Broker> {
         let catalog = Catalog::new(Arc::clone(&service));
-        Arc::new(Broker { service, options, catalog, layout: LayoutCache::default() })
+        let (producer_id_warned_at, layout) = Default::default();
+        Arc::new(Broker { service, options, catalog, producer_id_warned_at, layout })
     }
 
     /// Returns the brokers and their leader, as this node sees them.

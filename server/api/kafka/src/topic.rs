@@ -74,10 +74,9 @@ impl Topic {
 
 /// Fails unless `name` is valid for a topic.
 pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len())
         && !matches!(name, "." | "..")
-        && name.bytes().all(is_legal)
+        && name.bytes().all(is_name_byte)
     {
         return Ok(());
     }
@@ -86,4 +85,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
          `-`, and is neither `.` nor `..`"
     );
     Err(Failure::new(ResponseError::InvalidTopicException, message))
+}
+
+/// Returns whether a topic's name may contain this byte.
+pub(crate) fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }

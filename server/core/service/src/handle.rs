@@ -135,6 +135,12 @@ impl Handle {
         self.dispatcher.permits(permission)
     }
 
+    /// Iterates over the start and the end of each range of keys on which a grant gives the client
+    /// `write`, as of the last call of [`Handle::permits`]. An administrator needs no grants.
+    pub fn write_ranges(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.dispatcher.write_ranges()
+    }
+
     /// Like [`Handle::permits`], but a denial is an error, and is audited.
     pub fn check(&mut self, permission: &Permission<'_>) -> Result<(), Error> {
         self.dispatcher.check(permission)

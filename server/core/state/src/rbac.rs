@@ -326,6 +326,11 @@ impl UserPermissions {
         }
     }
 
+    /// Iterates over the start and the end of each range of keys on which a grant allows `write`.
+    pub fn write_ranges(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.writes.iter()
+    }
+
     /// Returns whether the user has this permission.
     #[inline]
     pub fn permits(&self, Permission { verb, target }: &Permission<'_>) -> bool {

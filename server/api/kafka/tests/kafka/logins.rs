@@ -5,16 +5,16 @@ use std::num::NonZeroU32;
 use aws_lc_rs::{digest, hmac, pbkdf2};
 use data_encoding::BASE64;
 use kafka_protocol::ResponseError::{
-    IllegalSaslState,
+    ClusterAuthorizationFailed, CoordinatorLoadInProgress, IllegalSaslState,
     SaslAuthenticationFailed, TopicAuthorizationFailed, UnknownTopicOrPartition,
     UnsupportedSaslMechanism,
 };
 use kafka_protocol::messages::{
-    ApiVersionsRequest, FetchRequest, MetadataRequest,
+    ApiVersionsRequest, FetchRequest, InitProducerIdRequest, MetadataRequest,
     SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use protocol::{Operation, Origin, Request};
-use service::Api;
+use service::{Api, Topics};
 use state::Record;
 use support::password::{PasswordHash, ScramHash, ScramKeys, scram_verifier};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -136,6 +136,11 @@ impl Scram {
 
 async fn scram_login(brokers: &Brokers, user: &str, password: &str) -> Result<(), String> {
     Scram::start(brokers.client(), SHA_256, user).await.finish(password).await
+}
+
+async fn init_producer_id(client: &mut Connection) -> i16 {
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    client.call(4, &request).await.unwrap().error_code
 }
 
 #[test]
@@ -455,5 +460,39 @@ fn scram_proof_must_repeat_the_nonce_and_the_header() {
             let expected = if is_valid { Ok(()) } else { Err(true) };
             assert_eq!(result.map_err(|it| it.contains("wrong nonce")), expected, "{template}");
         }
+    });
+}
+
+/// Regression test: any user could get a producer ID, and so append to the log of those IDs.
+#[test]
+fn producer_id_needs_write_on_some_topic() {
+    run(1, async |brokers| {
+        let consumer = [(Verb::Read, ""), (Verb::Write, "@group/"), (Verb::Write, "t/consumers/")];
+        brokers.add_user("consumer", &consumer).await;
+        let client = &mut brokers.client_of("consumer").await;
+        assert_eq!(init_producer_id(client).await, ClusterAuthorizationFailed.code());
+        assert_eq!(Topics::of(&brokers.service(1)).version(b"@producer-ids"), None);
+        for (user, prefix) in [("a", "t/"), ("b", "t/3"), ("c", "team-"), ("d", "")] {
+            brokers.add_user(user, &[(Verb::Write, prefix)]).await;
+            assert_eq!(init_producer_id(&mut brokers.client_of(user).await).await, OK, "{prefix}");
+        }
+        brokers.add_user("consumer", &[(Verb::Write, "t/")]).await;
+        assert_eq!(init_producer_id(&mut brokers.client_of("consumer").await).await, OK);
+    });
+}
+
+/// Regression test: producers retried forever, and the node's log did not say why.
+#[test]
+fn failure_to_assign_a_producer_id_is_logged() {
+    run(1, async |brokers| {
+        let warnings = Warnings::capture();
+        let key = Record::Quota { is_znode: false, name: b"@" }.to_key().into();
+        let value = vec![0; 16].into();
+        administer(brokers, Request::Put { origin: Origin::NONE, key, value }).await;
+        let client = &mut brokers.client();
+        for _ in 0..3 {
+            assert_eq!(init_producer_id(client).await, CoordinatorLoadInProgress.code());
+        }
+        assert_eq!(warnings.count(&["cannot assign a Kafka producer ID", "quota"]), 1);
     });
 }

@@ -516,6 +516,11 @@ impl Authorizer {
         (!has_all).then(|| self.permissions.clone().unwrap_or_default())
     }
 
+    /// See [`Handle::write_ranges`](crate::Handle::write_ranges).
+    pub(crate) fn write_ranges(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.permissions.iter().flat_map(|it| it.write_ranges())
+    }
+
     /// Checks access to the keys of logs, which stay in the history after the last log is deleted.
     /// Reading or watching them still requires that permission for all keys.
     fn may_see_deleted_logs(&self, permissions: &UserPermissions, needed: &Permission<'_>) -> bool {

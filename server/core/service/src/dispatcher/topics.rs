@@ -74,6 +74,11 @@ impl<S: ReplySink> Dispatcher<S> {
         Ok(self.authorizer.permits(permission))
     }
 
+    /// See [`Handle::write_ranges`](crate::Handle::write_ranges).
+    pub(crate) fn write_ranges(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.authorizer.write_ranges()
+    }
+
     /// See [`Handle::check`](crate::Handle::check).
     pub(crate) fn check(&mut self, permission: &Permission<'_>) -> Result<(), Error> {
         if self.permits(permission)? { Ok(()) } else { self.authorizer.check(permission) }

@@ -66,6 +66,11 @@ impl RangeSet {
         })
     }
 
+    /// Iterates over the start and the end of each range.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.0.iter().map(|span| (&*span.start, span.end.as_deref()))
+    }
+
     /// Returns the end of the bounded range that contains `name`.
     pub(super) fn end_of(&self, name: &[u8]) -> Option<&[u8]> {
         self.from(name)?.end.as_deref().filter(|end| name < *end)
