@@ -105,7 +105,7 @@ def faults(options: Options) -> list[Job]:
 SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "kafka-java": java,
     "kafka-librdkafka": librdkafka,
-    "kafka-kcat": lambda _: [round_trip("kcat", tools.debian("kcat"))],
+    "kafka-kcat": lambda _: [round_trip("kcat", tools.debian("kcat")), job("security", "security", tools.debian("kcat"), "kcat")],
     "kafka-sarama": lambda _: [round_trip("sarama", programs.go_build("kafka", "./sarama", "sarama"))],
     "kafka-kafkajs": kafkajs,
     "kafka-franz-go": franz_go,
