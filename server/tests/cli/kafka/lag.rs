@@ -110,7 +110,7 @@ fn user_sees_only_permitted_groups_and_metrics_hide_their_names() {
 fn consumer_near_a_retention_limit_is_counted_until_it_catches_up() {
     let (node, address) = node_with_a_group();
     let lagging = || node.cluster.metric(1, "holdfast_lagging_consumers");
-    let bytes = list(&node)["logs"][0]["bytes"].to_string();
+    let bytes = format!("{}B", list(&node)["logs"][0]["bytes"]);
     node.text(&["log", "retain", "orders/0", "--bytes", &bytes]);
     for (offset, expected) in [(2, 0.0), (1, 1.0), (5, 0.0)] {
         commit(&address, "billing", PARTITION, offset).unwrap();
@@ -125,7 +125,7 @@ fn commands_that_discard_unread_messages_name_the_group() {
     let last = list(&node)["logs"][0]["last"].to_string();
     let trim = ["log", "trim", "orders/0", "--before", &last, "--dry-run"];
     node.run(&trim).expect(0, &["`@group/billing`"]);
-    node.run(&words("log retain orders/0 --bytes 1 --dry-run")).expect(0, &["`@group/billing`"]);
+    node.run(&words("log retain orders/0 --bytes 1B --dry-run")).expect(0, &["`@group/billing`"]);
     node.text(&words("log append events first"));
     commit(&address, "billing", ("events", 0), 0).unwrap();
     node.run(&words("log delete events")).expect(1, &["`@group/billing`", "1 unread message"]);
