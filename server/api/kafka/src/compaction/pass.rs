@@ -22,6 +22,8 @@ use crate::own_logs;
 
 /// Extents are joined while their survivors take at most this much memory.
 const GROUP_BYTES_MAX: usize = 256 << 10;
+/// The limit while the cluster is short of space, so that dropping garbage copies few live messages.
+const SHORT_GROUP_BYTES_MAX: usize = 4 << 10;
 /// Extents are joined up to this many offsets, which is far below the limit of a batch.
 const GROUP_OFFSETS_MAX: u64 = 1 << 30;
 
@@ -33,6 +35,8 @@ struct Pass<'a> {
     value_bytes_max: usize,
     keys: KeyMap,
     has_kept_tombstones: bool,
+    /// The offset of the first group that the log had no room for, and the reason.
+    refused: Option<(u64, Error)>,
 }
 
 /// Consecutive extents that become one.
@@ -61,6 +65,7 @@ pub(super) async fn run(broker: &Broker, log: &Bytes, plan: Plan) -> Result<(), 
         value_bytes_max: service.limits().value_bytes_max as usize,
         keys: KeyMap::new(broker.options.compaction_keys_max),
         has_kept_tombstones: false,
+        refused: None,
     };
     pass.step(CompactionStep::Save(pass.plan.progress)).await?;
     pass.map_keys().await?;
@@ -69,7 +74,9 @@ pub(super) async fn run(broker: &Broker, log: &Bytes, plan: Plan) -> Result<(), 
         Err(Stop::Changed(offset)) => offset,
         Err(Stop::Failed(failure)) => return Err(failure),
     };
-    Ok(pass.step(CompactionStep::Save(pass.progress_upto(end))).await?)
+    let end = pass.refused.as_ref().map_or(end, |(offset, _)| end.min(*offset));
+    pass.step(CompactionStep::Save(pass.progress_upto(end))).await?;
+    pass.refused.map_or(Ok(()), |(_, error)| Err(error.into()))
 }
 
 impl Pass<'_> {
@@ -148,8 +155,9 @@ impl Pass<'_> {
         let bytes = group.survivors.bytes() + next.survivors.bytes();
         let oldest_ms = group.survivors.oldest_ms();
         let span_ms = oldest_ms.map_or(0, |it| extent.times_ms.end().saturating_sub(it));
+        let bytes_max = if self.plan.is_short { SHORT_GROUP_BYTES_MAX } else { GROUP_BYTES_MAX };
         group.extents > 0
-            && bytes <= GROUP_BYTES_MAX.min(self.value_bytes_max / 2)
+            && bytes <= bytes_max.min(self.value_bytes_max / 2)
             && next.offsets.end - group.offsets.start <= GROUP_OFFSETS_MAX
             && is_within_limits(bytes as u64, span_ms, self.plan.retention)
     }
@@ -171,6 +179,13 @@ impl Pass<'_> {
         };
         match self.step(CompactionStep::Replace(self.plan.progress.epoch, batch)).await {
             Err(it) if it.code == ErrorCode::ConditionFailed => Err(Stop::Changed(offsets.start)),
+            // A full disk may have room only for a later group, which frees the space for this one.
+            Err(it)
+                if matches!(it.code, ErrorCode::TooManyRequests | ErrorCode::ResourceExhausted) =>
+            {
+                self.refused.get_or_insert((offsets.start, it));
+                Ok(())
+            }
             result => Ok(result.map_err(Failure::from)?),
         }
     }

@@ -45,6 +45,8 @@ pub(super) struct Plan {
     pub(super) dirty: Range<u64>,
     /// Whether the tombstones below the progress's offset for them are removed.
     pub(super) removes_tombstones: bool,
+    /// Whether the cluster is short of disk space or memory.
+    pub(super) is_short: bool,
 }
 
 impl Policy {
@@ -64,11 +66,11 @@ impl Policy {
         let held_bytes = bytes_upto(last.as_ref()?) - archived_bytes;
         let awaits_agents = held_bytes <= HELD_BYTES_MAX.max(archived_bytes);
         let last = if awaits_agents { archived } else { last }?;
-        let clean = progress.clean_offset.max(bounds.start);
+        let (clean, is_short) = (progress.clean_offset.max(bounds.start), hold == LogHold::NONE);
         let is_dirty = first_dirty.filter(|_| clean < last.offsets.end).is_some_and(|it| {
             let dirty_bytes = it.bytes + it.later_bytes - last.later_bytes;
             let age_ms = now_ms.saturating_sub(*it.times_ms.start());
-            self.is_due(dirty_bytes, bytes_upto(&last), age_ms, hold == LogHold::NONE)
+            self.is_due(dirty_bytes, bytes_upto(&last), age_ms, is_short)
         });
         // A scan that has read a superseded message must also find its tombstone. An agent before the
         // revision of the tombstones would be told of a gap too.
@@ -90,6 +92,7 @@ impl Policy {
             eligible: bounds.start..last.offsets.end,
             dirty: clean..if is_dirty { last.offsets.end } else { clean },
             removes_tombstones,
+            is_short,
         })
     }
 

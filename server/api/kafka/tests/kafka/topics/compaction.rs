@@ -411,6 +411,25 @@ fn messages_that_an_interrupted_pass_has_not_rewritten_stay_dirty() {
     });
 }
 
+/// Regression: the first extents used up the reserve, and every pass ended before the garbage.
+#[test]
+fn compaction_frees_a_full_disk_behind_extents_that_hardly_shrink() {
+    run(1, async |brokers| {
+        let (client, value) = (&mut brokers.client(), "x".repeat(200_000));
+        create(client, "t", 1, &[("cleanup.policy", "compact")]).await;
+        wait_ms(5_100).await;
+        brokers.cluster().disk(1).set_capacity(Some(16 << 20));
+        let mut number = 0;
+        while put(client, 0, &[&format!("{}={value}", number.min(15)), "hot=x"]).await.is_ok() {
+            number += 1;
+        }
+        assert!(number > 30, "{number}");
+        wait_ms(2 * ROUND_MS).await;
+        assert_eq!(put(client, 0, &[&format!("a={value}")]).await, Ok(2 * number));
+        assert_eq!(contents(client).await.iter().filter(|it| it.ends_with(&value)).count(), 17);
+    });
+}
+
 /// Writes to three partitions through restarts, with a map that is too small for one pass. At any
 /// time, every reader must get only messages that were written, and the last value of every key.
 #[test]
