@@ -19,12 +19,20 @@ from harness.processes import paused
 from interop.isolation import isolated
 from interop.kafka.brokers import Brokers
 from interop.kafka.clients import GROUP, TIMEOUT_S, TOPIC, now_ms
-from interop.kafka.history import Commit, History, Record
+from interop.kafka.history import Commit, History, Record, Scan
 from interop.kafka.librdkafka import Admin
-from interop.kafka.verifiable import SESSION_TIMEOUT_S, Member, Producer
+from interop.kafka.verifiable import MEMBER_TIMEOUTS, SESSION_TIMEOUT_S, Member, Producer
 
-EXPIRING = "expiring"
-RETENTION_MS = 15_000
+EXPIRING, COMPACTED = "expiring", "compacted"
+TOPICS: dict[str, dict[str, object]] = {
+    TOPIC: {},
+    EXPIRING: {"retention.ms": 15_000},
+    COMPACTED: {"cleanup.policy": "compact", "max.compaction.lag.ms": 2000},
+}
+# The topic of each member of the group.
+SUBSCRIPTIONS = (TOPIC, TOPIC, EXPIRING, COMPACTED)
+# A member commits after each poll. With these settings it polls less often, which saves CPU time.
+LARGE_FETCHES = {"fetch.min.bytes": 1 << 20, "fetch.max.wait.ms": 100}
 
 
 class Run:
@@ -32,16 +40,18 @@ class Run:
         self.random, self.brokers = random.Random(seed), Brokers()
         self.brokers.launch()
         self.admin = Admin(self.brokers.bootstrap, {"socket.timeout.ms": 2000, "reconnect.backoff.max.ms": 300, "log_level": 0})
-        self.admin.create(TOPIC)
-        self.admin.create(EXPIRING, {"retention.ms": RETENTION_MS})
-        self.producers = {topic: Producer(self.brokers.bootstrap, topic) for topic in (TOPIC, EXPIRING)}
+        for topic, settings in TOPICS.items():
+            self.admin.create(topic, settings)
+        self.producers = {topic: Producer(self.brokers.bootstrap, topic) for topic in TOPICS}
         self.killed_members: list[Member] = []
         self.names = (f"member-{number}" for number in itertools.count(1))
-        self.members = [self.start_member(), self.start_member()]
-        self.fetched: list[Commit] = []
+        self.members = [self.start_member(topic) for topic in SUBSCRIPTIONS]
+        self.fetched: dict[str, list[Commit]] = {topic: [] for topic in TOPICS}
+        self.scans: list[Scan] = []
 
-    def start_member(self) -> Member:
-        return Member(self.brokers.bootstrap, TOPIC, GROUP, next(self.names))
+    def start_member(self, topic: str) -> Member:
+        settings = MEMBER_TIMEOUTS if topic == TOPIC else MEMBER_TIMEOUTS | LARGE_FETCHES
+        return Member(self.brokers.bootstrap, topic, GROUP, next(self.names), settings)
 
     def inject(self, count: int) -> None:
         """Every kind of fault occurs once per round. Within a round the group need not recover, so faults also hit its rebalances."""
@@ -51,6 +61,7 @@ class Run:
             for name, fault in self.random.sample(faults, min(len(faults), count - begun)):
                 fault()
                 self.wait_for_progress(self.producers.values())
+                self.scans.append(self.scan(COMPACTED))
                 passed(name)
         self.wait_for_progress(self.members)
 
@@ -82,7 +93,7 @@ class Run:
         member.process.require_running()
         member.process.kill()
         self.killed_members.append(member)
-        self.members.append(self.start_member())
+        self.members.append(self.start_member(member.topic))
 
     def wait_for_progress(self, tools: Iterable[Producer | Member]) -> None:
         since_ms = now_ms()
@@ -97,10 +108,11 @@ class Run:
 
         def observe() -> None:
             while not finished.wait(0.05):
-                begun_ms = now_ms()
-                with suppress(Failure):
-                    offsets = self.admin.committed(TOPIC, timeout_s=2)
-                    self.fetched += [Commit(partition, offset, begun_ms, now_ms(), "fetched") for partition, offset in enumerate(offsets)]
+                for topic, fetched in self.fetched.items():
+                    begun_ms = now_ms()
+                    with suppress(Failure):
+                        offsets = self.admin.committed(topic, timeout_s=2)
+                        fetched += [Commit(partition, offset, begun_ms, now_ms(), "fetched") for partition, offset in enumerate(offsets)]
 
         with ThreadPoolExecutor(1) as pool:
             observer = pool.submit(observe)
@@ -112,24 +124,32 @@ class Run:
 
     def finish(self) -> None:
         wait_until("retention trims every partition", lambda: all(self.admin.start_offsets(EXPIRING)), TIMEOUT_S)
+        wait_until("compaction shrinks every partition", lambda: all(self.admin.contents(COMPACTED).removed()), TIMEOUT_S)
         self.admin.retain_forever(EXPIRING)
         self.wait_for_progress(self.producers.values())
         for producer in self.producers.values():
             producer.stop()
-        ends = self.admin.end_offsets(TOPIC)
-        wait_until("the group commits every message", lambda: self.admin.committed(TOPIC) == ends, TIMEOUT_S)
+        ends = [self.admin.end_offsets(topic) for topic in TOPICS]
+        wait_until("the group commits every message", lambda: [self.admin.committed(topic) for topic in TOPICS] == ends, TIMEOUT_S)
         for member in self.members:
             member.stop()
 
+    def scan(self, topic: str) -> Scan:
+        records, ends = self.admin.contents(topic)
+        return Scan([Record(it.partition, it.offset, int(it.value or b""), (it.key or b"").decode()) for it in records], ends)
+
     def history(self, topic: str) -> History:
-        starts = self.admin.start_offsets(topic)
-        stored = [Record(partition, offset, int(value)) for partition, offset, value in self.admin.values(topic, starts)]
-        history = History(stored, starts, self.producers[topic].acknowledged(), has_retention=topic == EXPIRING)
-        if topic == TOPIC:
-            members = [*self.killed_members, *self.members]
-            history.readings = [reading for member in members for reading in member.readings()]
-            history.commits = [*self.fetched, *(commit for member in members for commit in member.commits())]
-        return history
+        members = [member for member in (*self.killed_members, *self.members) if member.topic == topic]
+        return History(
+            self.scan(topic).records,
+            self.admin.start_offsets(topic),
+            self.producers[topic].acknowledged(),
+            has_retention=topic == EXPIRING,
+            has_compaction=topic == COMPACTED,
+            scans=self.scans if topic == COMPACTED else [],
+            readings=[reading for member in members for reading in member.readings()],
+            commits=[*self.fetched[topic], *(commit for member in members for commit in member.commits(may_skip=topic != TOPIC))],
+        )
 
 
 def main() -> None:
@@ -142,11 +162,12 @@ def main() -> None:
     for topic in run.producers:
         with check(f"history-of-{topic}"):
             history = run.history(topic)
-            require(history.stored and history.acknowledged and run.fetched, "the history is empty")
+            require(history.stored and history.acknowledged and run.fetched[topic], "the history is empty")
             violations = list(history.violations())
             require(not violations, f"{len(violations)} violations: {violations[:5]}")
-            group = f", {len(history.commits)} observed offsets" if history.commits else ""
-            print(f"result: {topic}: {len(history.acknowledged)} acknowledged, {len(history.stored)} stored{group}")
+            counts = f"{len(history.acknowledged)} acknowledged, {len(history.stored)} stored, {len(history.commits)} observed offsets"
+            compacted = sum(len(scan.records) < sum(scan.ends) for scan in history.scans)
+            print(f"result: {topic}: {counts}" + (f", gaps in {compacted} of {len(history.scans)} scans" if history.scans else ""))
 
 
 if __name__ == "__main__":

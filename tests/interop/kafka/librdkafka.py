@@ -3,15 +3,44 @@
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from typing import Any
+from typing import Any, NamedTuple
 
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition, admin  # type: ignore[import-not-found]
+from confluent_kafka import (  # type: ignore[import-not-found]
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+    admin,
+)
 from harness.checks import Failure, require, wait_until
 
 from interop.kafka.clients import CODECS, GROUP, TIMEOUT_S, Message
 
 PARTITIONS = range(3)
 type Settings = Mapping[str, object]
+
+
+class Stored(NamedTuple):
+    partition: int
+    offset: int
+    key: bytes | None
+    value: bytes | None
+
+
+class Contents(NamedTuple):
+    """The records of a topic in the order of delivery, and the end offset of each partition."""
+
+    records: list[Stored]
+    ends: list[int]
+
+    def has_unique_keys(self) -> bool:
+        return len({(it.partition, it.key) for it in self.records}) == len(self.records)
+
+    def removed(self) -> list[int]:
+        """The number of offsets without a record in each partition."""
+        return [end - sum(it.partition == partition for it in self.records) for partition, end in enumerate(self.ends)]
 
 
 def result(futures: Mapping[object, Any]) -> list[Any]:
@@ -80,16 +109,22 @@ class Echo:
 
 
 class Admin:
-    """Creates and inspects topics, which all have `PARTITIONS`. Lists of offsets are in the order of the partitions."""
+    """Creates and inspects topics with `PARTITIONS`. Lists of offsets are in the order of the partitions."""
 
-    def __init__(self, bootstrap: str, settings: Settings | None = None) -> None:
+    def __init__(self, bootstrap: str, settings: Settings | None = None, group: str = GROUP) -> None:
         self.settings = {"bootstrap.servers": bootstrap, **(settings or {})}
         self.client = admin.AdminClient(self.settings)
         # This consumer never joins the group. The admin client's own call aborts the process if the coordinator fails meanwhile.
-        self._observer = Consumer(self.settings | {"group.id": GROUP, "enable.auto.commit": False})
+        self._observer = Consumer(self.settings | {"group.id": group, "enable.auto.commit": False})
 
-    def create(self, topic: str, settings: Settings | None = None) -> None:
-        result(self.client.create_topics([admin.NewTopic(topic, len(PARTITIONS), 3, config=settings or {})]))
+    def create(self, topic: str, settings: Settings | None = None, replicas: int = 3) -> None:
+        result(self.client.create_topics([admin.NewTopic(topic, len(PARTITIONS), replicas, config=settings or {})]))
+
+    def setting(self, topic: str, name: str) -> str:
+        return str(result(self.client.describe_configs([admin.ConfigResource("topic", topic)]))[0][name].value)
+
+    def delete_records(self, topic: str, before: int) -> None:
+        result(self.client.delete_records([TopicPartition(topic, partition, before) for partition in PARTITIONS]))
 
     def start_offsets(self, topic: str) -> list[int]:
         return self._offsets(topic, admin.OffsetSpec.earliest())
@@ -98,7 +133,7 @@ class Admin:
         return self._offsets(topic, admin.OffsetSpec.latest())
 
     def committed(self, topic: str, timeout_s: float = TIMEOUT_S) -> list[int]:
-        """The offsets of `GROUP`. A partition without a committed offset has 0."""
+        """The offsets of the group. A partition without a committed offset has 0."""
         try:
             partitions = self._observer.committed([TopicPartition(topic, partition) for partition in PARTITIONS], timeout_s)
         except KafkaException as error:
@@ -106,14 +141,25 @@ class Admin:
         require(not any(it.error for it in partitions), f"OffsetFetch failed: {partitions}")
         return [max(it.offset, 0) for it in partitions]
 
-    def values(self, topic: str, starts: Sequence[int]) -> list[tuple[int, int, bytes]]:
-        """The partition, offset and value of each record from `starts` on."""
-        count = sum(self.end_offsets(topic)) - sum(starts)
-        with closing(
-            Consumer(self.settings | {"group.id": "unused", "enable.auto.commit": False, "auto.offset.reset": "error"})
-        ) as consumer:
-            consumer.assign([TopicPartition(topic, partition, starts[partition]) for partition in PARTITIONS])
-            return [(record.partition(), record.offset(), record.value()) for record in poll(consumer, count)]
+    def contents(self, topic: str) -> Contents:
+        """Reads each partition, however many the topic has, until the consumer first reaches its end."""
+        reading = {"group.id": "unused", "enable.auto.commit": False, "enable.partition.eof": True, "fetch.wait.max.ms": 20}
+        records: list[Stored] = []
+        ends: dict[int, int] = {}
+        deadline = time.monotonic() + TIMEOUT_S
+        with closing(Consumer(self.settings | reading | {"auto.offset.reset": "error"})) as consumer:
+            partitions = range(len(consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions))
+            require(partitions, f"the topic {topic} does not exist")
+            consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in partitions])
+            while len(ends) < len(partitions):
+                require(time.monotonic() < deadline, f"librdkafka reached the end of {topic} only in the partitions {sorted(ends)}")
+                for it in consumer.consume(10_000, 0.05):
+                    if error := it.error():
+                        require(error.code() == KafkaError._PARTITION_EOF, f"librdkafka cannot consume: {error}")
+                        ends.setdefault(it.partition(), it.offset())
+                    elif it.partition() not in ends:
+                        records.append(Stored(it.partition(), it.offset(), it.key(), it.value()))
+        return Contents(records, [ends[partition] for partition in partitions])
 
     def retain_forever(self, topic: str) -> None:
         entry = admin.ConfigEntry("retention.ms", "-1", incremental_operation=admin.AlterConfigOpType.SET)

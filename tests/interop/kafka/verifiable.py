@@ -1,6 +1,7 @@
 """Runs Kafka's VerifiableProducer and VerifiableConsumer, and turns their events into the parts of a history."""
 
 import json
+import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -11,6 +12,8 @@ from interop.kafka.clients import TIMEOUT_S, Java
 from interop.kafka.history import Commit, Record
 
 MESSAGES_PER_S = 200
+# A key is written again after 10 s, which is longer than a fault.
+KEYS = 10 * MESSAGES_PER_S
 SESSION_TIMEOUT_S = 6
 # Clients notice a paused node only by a timeout, and the default of 30 s would outlast every fault.
 TIMEOUTS = {"request.timeout.ms": 2000, "socket.connection.setup.timeout.ms": 2000, "reconnect.backoff.max.ms": 300}
@@ -43,7 +46,7 @@ class Tool:
 
 class Producer(Tool):
     def __init__(self, bootstrap: str, topic: str, timeouts: Mapping[str, int] = TIMEOUTS) -> None:
-        arguments = [f"--topic={topic}", f"--throughput={MESSAGES_PER_S}", "--acks=-1", "--repeating-keys=20"]
+        arguments = [f"--topic={topic}", f"--throughput={MESSAGES_PER_S}", "--acks=-1", f"--repeating-keys={KEYS}"]
         super().__init__(f"producer-{topic}", Java(bootstrap, {**PRODUCER, **timeouts}).command("VerifiableProducer", *arguments))
 
     def acknowledged(self) -> list[Record]:
@@ -61,6 +64,7 @@ class Member(Tool):
     def __init__(self, bootstrap: str, topic: str, group: str, name: str, timeouts: Mapping[str, int] = MEMBER_TIMEOUTS) -> None:
         arguments = [f"--topic={topic}", f"--group-id={group}", "--group-protocol=classic", "--reset-policy=earliest", "--verbose"]
         super().__init__(name, Java(bootstrap, timeouts).command("VerifiableConsumer", *arguments, log_level="info"))
+        self.topic = topic
 
     def has_progressed(self, since_ms: int) -> bool:
         self.process.require_running()
@@ -77,8 +81,12 @@ class Member(Tool):
                 readings += current.values()
         return readings
 
-    def commits(self) -> Iterator[Commit]:
-        """The acknowledged commits, and the offsets at which the member resumed, which it fetched after each assignment."""
+    def commits(self, may_skip: bool) -> Iterator[Commit]:
+        """The acknowledged commits, and the offsets at which the member resumed, which it fetched after each assignment.
+
+        If the member `may_skip` removed records, its first record is only an upper bound of the fetched offset.
+        Such an observation never ends, so that it is no lower bound for others.
+        """
         assigned_ms: dict[int, int] = {}
         polled_ms, name = 0, self.process.name
         for event in self.events("partitions_assigned", "record_data", "records_consumed", "offsets_committed"):
@@ -87,7 +95,8 @@ class Member(Tool):
                 case "partitions_assigned":
                     assigned_ms = {assigned["partition"]: now_ms for assigned in event["partitions"]}
                 case "record_data" if event["partition"] in assigned_ms:
-                    yield Commit(event["partition"], event["offset"], assigned_ms.pop(event["partition"]), now_ms, f"{name} resumed")
+                    ended_ms = sys.maxsize if may_skip else now_ms
+                    yield Commit(event["partition"], event["offset"], assigned_ms.pop(event["partition"]), ended_ms, f"{name} resumed")
                 case "records_consumed":
                     polled_ms = now_ms
                 case "offsets_committed" if event["success"]:
@@ -95,4 +104,4 @@ class Member(Tool):
 
 
 def record(event: dict[str, Any]) -> Record:
-    return Record(event["partition"], event["offset"], int(event["value"]))
+    return Record(event["partition"], event["offset"], int(event["value"]), event["key"])
