@@ -23,6 +23,18 @@ def now_ms() -> int:
     return time.time_ns() // 10**6
 
 
+def java_command(main: str, *arguments: str, log_level: str = "warn") -> list[str]:
+    """The command that runs a class of the job's class path."""
+    logging = [f"-Dorg.slf4j.simpleLogger.defaultLogLevel={log_level}", "-Dorg.slf4j.simpleLogger.showDateTime=true"]
+    return [*JAVA, "-Xmx256m", *logging, "-cp", os.environ["KAFKA_CLIENT"], main, *arguments]
+
+
+def properties_file(settings: Mapping[str, object]) -> str:
+    with tempfile.NamedTemporaryFile("w", suffix=".properties", delete=False) as file:
+        file.writelines(f"{name}={value}\n" for name, value in settings.items())
+    return file.name
+
+
 class Message(NamedTuple):
     key: str
     value: str
@@ -50,14 +62,11 @@ class Java:
 
     def __init__(self, bootstrap: str, settings: Mapping[str, object] | None = None) -> None:
         self.bootstrap = bootstrap
-        with tempfile.NamedTemporaryFile("w", suffix=".properties", delete=False) as file:
-            file.writelines(f"{name}={value}\n" for name, value in (settings or {}).items())
-        self.settings_file = file.name
+        self.settings_file = properties_file(settings or {})
 
     def command(self, tool: str, *arguments: str, log_level: str = "warn") -> list[str]:
-        java = [*JAVA, "-Xmx256m", f"-Dorg.slf4j.simpleLogger.defaultLogLevel={log_level}", "-Dorg.slf4j.simpleLogger.showDateTime=true"]
         connection = ["--bootstrap-server", self.bootstrap, "--command-config", self.settings_file]
-        return [*java, "-cp", os.environ["KAFKA_CLIENT"], f"org.apache.kafka.tools.{tool}", *connection, *arguments]
+        return java_command(f"org.apache.kafka.tools.{tool}", *connection, *arguments, log_level=log_level)
 
     def run(self, tool: str, *arguments: str, stdin: str = "") -> str:
         return run(*self.command(tool, *arguments), stdin=stdin, timeout_s=TIMEOUT_S)
