@@ -27,6 +27,9 @@ ZOOKEEPER = [
     "commons-cli:commons-cli:1.5.0",
 ]
 LOGGER = "org.slf4j:slf4j-simple:2.0.20"
+# These groups are never transitive dependencies. Logback logs at debug level by default, and `LOGGER` replaces it.
+# RocksDB has 70 MB, which the compiler does not need.
+EXCLUDED_GROUPS = ["ch.qos.logback", "org.rocksdb"]
 FORMATTER = "com.google.googlejavaformat:google-java-format:2.0.0"
 LIST_JARS = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
 # These options shorten the start of a JVM and save memory. No suite measures Java's speed.
@@ -35,10 +38,9 @@ JAVA = ["java", *OPTIONS]
 
 
 def dependency_element(coordinate: str) -> str:
-    """Logback is excluded because it logs at debug level by default. `LOGGER` replaces it."""
     fields = zip(("groupId", "artifactId", "version", "classifier"), coordinate.split(":"), strict=False)
-    exclusion = "<exclusions><exclusion><groupId>ch.qos.logback</groupId><artifactId>*</artifactId></exclusion></exclusions>"
-    return f"<dependency>{''.join(f'<{tag}>{value}</{tag}>' for tag, value in fields)}{exclusion}</dependency>"
+    exclusions = "".join(f"<exclusion><groupId>{group}</groupId><artifactId>*</artifactId></exclusion>" for group in EXCLUDED_GROUPS)
+    return f"<dependency>{''.join(f'<{tag}>{value}</{tag}>' for tag, value in fields)}<exclusions>{exclusions}</exclusions></dependency>"
 
 
 def class_path(coordinates: Sequence[str]) -> str:
