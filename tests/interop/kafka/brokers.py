@@ -9,8 +9,8 @@ from interop import isolation
 
 
 class Brokers(Cluster):
-    def __init__(self, flags: Sequence[str] = ("--slot-bytes=16MiB",)) -> None:
-        super().__init__("holdfast", 3, flags, [Port.KAFKA], host="127.0.0.1")
+    def __init__(self, flags: Sequence[str] = ("--slot-bytes=16MiB",), other_ports: Sequence[Port] = ()) -> None:
+        super().__init__("holdfast", 3, flags, [Port.KAFKA, *other_ports], host="127.0.0.1")
         self.bootstrap = ",".join(self.addresses(Port.KAFKA))
 
     def command(self, node: int) -> list[str]:
