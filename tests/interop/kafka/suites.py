@@ -5,12 +5,17 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from harness import tools
+from logs import brokers
 
 from interop import java_tools, programs
 from interop.jobs import Job, Options, script
 
 # Kafka logs through version 1 of SLF4J.
 KAFKA_TOOLS = ["org.apache.kafka:kafka-tools:4.4.0", "org.slf4j:slf4j-simple:1.7.36"]
+CONNECT = [*KAFKA_TOOLS, "org.apache.kafka:connect-file:4.4.0"]
+MIRROR_MAKER = [*KAFKA_TOOLS, "org.apache.kafka:connect-mirror:4.4.0"]
+# The version on which Kafka Streams 4.4.0 depends.
+ROCKSDB = "org.rocksdb:rocksdbjni:10.1.3"
 CONFLUENT_KAFKA = "confluent-kafka==2.17.0"
 # franz-go's tests for an external broker, without those of transactions, share groups and KIP-848.
 FRANZ_GO_TESTS = {
@@ -102,6 +107,20 @@ def faults(options: Options) -> list[Job]:
     return [job("isolated-leader", "isolated_leader", jars), random]
 
 
+def streams(_: Options) -> list[Job]:
+    return [job("streams", "streams", f"{java_tools.build('kafka/word_counts')}:{java_tools.class_path([ROCKSDB])}", timeout_s=900)]
+
+
+def mirror_maker(_: Options) -> list[Job]:
+    # The job cannot download Kafka's broker from within its sandbox.
+    brokers.download()
+    return [job("mirror-maker", "mirror_maker", java_tools.class_path(MIRROR_MAKER), timeout_s=900)]
+
+
+def kubernetes(_: Options) -> list[Job]:
+    return [job(limit, "busy_topics", "", str(tools.conda(programs.KUBERNETES)), limit, timeout_s=1200) for limit in ("bytes", "changes")]
+
+
 SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "kafka-java": java,
     "kafka-librdkafka": librdkafka,
@@ -109,5 +128,9 @@ SUITES: dict[str, Callable[[Options], list[Job]]] = {
     "kafka-sarama": lambda _: [round_trip("sarama", programs.go_build("kafka", "./sarama", "sarama"))],
     "kafka-kafkajs": kafkajs,
     "kafka-franz-go": franz_go,
+    "kafka-connect": lambda _: [job("connect", "connect", java_tools.class_path(CONNECT), timeout_s=1200)],
+    "kafka-streams": streams,
+    "kafka-mirror-maker": mirror_maker,
+    "kafka-kubernetes": kubernetes,
     "kafka-faults": faults,
 }
