@@ -120,6 +120,12 @@ class Admin:
     def create(self, topic: str, settings: Settings | None = None, replicas: int = 3) -> None:
         result(self.client.create_topics([admin.NewTopic(topic, len(PARTITIONS), replicas, config=settings or {})]))
 
+    def topics(self) -> set[str]:
+        try:
+            return set(self.client.list_topics(timeout=TIMEOUT_S).topics)
+        except KafkaException as error:
+            raise Failure(str(error)) from error
+
     def setting(self, topic: str, name: str) -> str:
         return str(result(self.client.describe_configs([admin.ConfigResource("topic", topic)]))[0][name].value)
 
@@ -166,5 +172,7 @@ class Admin:
         result(self.client.incremental_alter_configs([admin.ConfigResource("topic", topic, incremental_configs=[entry])]))
 
     def _offsets(self, topic: str, which: object) -> list[int]:
+        # librdkafka fails this call without a refresh if its cached leader has left the list of brokers.
+        self.topics()
         futures = self.client.list_offsets({TopicPartition(topic, partition): which for partition in PARTITIONS})
         return [found.offset for found in result(dict(sorted(futures.items(), key=lambda item: item[0].partition)))]

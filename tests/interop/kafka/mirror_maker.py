@@ -62,12 +62,12 @@ class Side:
 
 def wait_for_copy(mirror: Process, kafka: Side, holdfast: Side) -> None:
     def has_arrived(topic: str, count: int) -> bool:
-        return mirror.poll() is not None or sum(holdfast.admin.end_offsets(topic)) >= count
+        mirror.require_running()
+        return topic in holdfast.admin.topics() and sum(holdfast.admin.end_offsets(topic)) >= count
 
     for topic in TOPICS:
         expected = kafka.messages(topic)
-        retry_until(f"{topic} is copied", partial(has_arrived, topic, len(expected)))
-        mirror.require_running()
+        wait_until(f"{topic} is copied", partial(has_arrived, topic, len(expected)))
         require(holdfast.messages(topic) == expected, f"the copy of {topic} differs")
 
 
@@ -88,7 +88,7 @@ def resume(holdfast: Side, group: str, read: Sequence[Message], everything: set[
 def move(kafka: Side, holdfast: Side) -> None:
     rounds = {name: new_messages(name) for name in ("backlog", "live", "unread", "moved")}
     with check("topics-and-settings-are-copied"):
-        kafka.admin.client.list_topics(timeout=TIMEOUT_S)
+        retry_until("Kafka serves", lambda: kafka.admin.topics() is not None)
         for topic, settings in TOPICS.items():
             kafka.admin.create(topic, settings, replicas=1)
         # The offsets of the two clusters then differ, so an offset that is not translated skips messages.
@@ -123,7 +123,7 @@ def move(kafka: Side, holdfast: Side) -> None:
         require(repeated[CURRENT] == 0, f"{CURRENT} had no lag, but received {repeated[CURRENT]} messages again")
         require(repeated[LAGGING] <= ROUND // 2, f"{LAGGING} received {repeated[LAGGING]} messages again, also from the backlog")
     with check("mirror-maker-creates-no-topic-on-kafka"):
-        topics = {name for name in kafka.admin.client.list_topics(timeout=TIMEOUT_S).topics if not name.startswith("__")}
+        topics = {name for name in kafka.admin.topics() if not name.startswith("__")}
         require(topics == set(TOPICS), f"Kafka has the topics {sorted(topics)}")
     print(f"result: {len(everything)} messages; the lagging group received {repeated[LAGGING]} of {len(read[LAGGING])} again")
 
