@@ -97,7 +97,7 @@ def main() -> None:
         resources = {kind: Resource(api, path) for kind, path in PATHS.items()}
         admin = Admin(brokers.bootstrap)
         admin.create(EXPIRING, {"retention.bytes": load.batches * load.batch_bytes // 80})
-        admin.create(COMPACTED, {"cleanup.policy": "compact"})
+        admin.create(COMPACTED, {"cleanup.policy": "compact", "segment.ms": 1000})
         write_topics(brokers.bootstrap, load, list(resources.values()))
     with check(f"{name}/retention-and-compaction-remove-most-messages"):
         wait_until("retention trims the topic", lambda: sum(admin.start_offsets(EXPIRING)) > load.batches * 0.9)

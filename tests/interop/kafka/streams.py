@@ -21,13 +21,14 @@ REPARTITION = f"{APPLICATION}-by-word-repartition"
 # The policy of each store's changelog. A store writes its counts to a topic with its own name.
 STORES = {"totals": "compact", "minutes": "compact,delete"}
 WORDS, MINUTES, MINUTE_MS = 101, 5, 60_000
-# The changelogs have the default settings, so each partition needs well over 64 KiB before its first compaction.
-FIRST_MESSAGES, LATER_MESSAGES = 30_000, 3000
+FIRST_MESSAGES, LATER_MESSAGES = 10_000, 2000
 SETTINGS = {
     "application.id": APPLICATION,
     "state.dir": STATE,
     "statestore.cache.max.bytes": 0,
     # The other settings only shorten the test.
+    "topic.segment.ms": 1000,
+    "topic.min.cleanable.dirty.ratio": 0.01,
     "commit.interval.ms": 1000,
     "repartition.purge.interval.ms": 1000,
     "session.timeout.ms": 10_000,
