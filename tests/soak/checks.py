@@ -339,7 +339,7 @@ RELEASE_SUITES = {
     "kafka-java": ("", 90),
     "kafka-kafkajs": ("", 20),
     "kafka-kcat": ("", 20),
-    "kafka-kubernetes": ("", 90),
+    "kafka-kubernetes": ("", 180),
     "kafka-librdkafka": ("", 20),
     "kafka-mirror-maker": ("", 60),
     "kafka-sarama": ("", 20),
