@@ -176,7 +176,9 @@ impl Window {
         BatchInfo { position, time_ms, messages, .. }: BatchInfo,
         bytes: Bytes,
     ) -> Result<(), RecordsError> {
-        if Batch::has_records(&bytes) && Batch::open(&bytes)?.is_compacted() {
+        // Compaction may also have joined whole batches, of which the value had only the first.
+        let is_grown = value.content.batches == 1 && position > *value.positions.end();
+        if Batch::has_records(&bytes) && (is_grown || Batch::open(&bytes)?.is_compacted()) {
             return self.add_compacted(value, StoredBatch { position, time_ms, bytes });
         }
         let (beginning, is_packed) = (*value.positions.start(), value.content.batches > 1);
