@@ -15,11 +15,13 @@ use raft::{LogIndex, Micros, Term};
 use state::{BACKUP_READERS, Command, LogHold, State};
 
 pub(crate) use self::merges::Merges;
+use self::trim_pace::TrimPace;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::values::Values;
 
 mod merges;
+mod trim_pace;
 
 /// The limits of one round, for each kind of command. Each takes a few milliseconds to apply.
 const ROUND_LOGS_MAX: usize = 256;
@@ -50,6 +52,7 @@ pub(crate) struct LogUpkeep {
     /// The next round begins after this timer and this log, so that busy logs cannot delay the others.
     last_timer: Bytes,
     last_released: Bytes,
+    pace: TrimPace,
     /// The state's revision at each recent round, and at the last one before [`HOLD_US`].
     revisions: VecDeque<(Micros, u64)>,
     /// The hold of the last round, while this node leads.
@@ -70,9 +73,10 @@ struct Sweep {
 impl LogUpkeep {
     /// Creates the component for a node whose entries hold at most `entry_bytes_max` bytes.
     pub(crate) fn new(entry_bytes_max: usize) -> LogUpkeep {
-        let (proposed, last_timer, last_released, revisions, last_hold, sweep) = Default::default();
+        let (proposed, last_timer, last_released, pace, revisions, last_hold, sweep) =
+            Default::default();
         let merges = Merges::new(entry_bytes_max);
-        LogUpkeep { merges, proposed, last_timer, last_released, revisions, last_hold, sweep }
+        LogUpkeep { merges, proposed, last_timer, last_released, pace, revisions, last_hold, sweep }
     }
 
     /// Returns the commands that are due. The caller must propose them, and then call
@@ -96,9 +100,14 @@ impl LogUpkeep {
         let mut due = self.merges.take_due(cx, values);
         let state = cx.state.read();
         let (now_ms, after) = (timestamp_ms.max(state.time_ms()), self.last_timer.clone());
-        for (timer, trim) in state.due_log_trims(now_ms, &after).take(ROUND_LOGS_MAX) {
-            self.last_timer = timer;
-            due.push(trim);
+        if self.pace.allows(cx.now, state.retained_log_bytes()) || conditions.is_short {
+            let before = due.len();
+            for (timer, trim) in state.due_log_trims(now_ms, &after).take(ROUND_LOGS_MAX) {
+                self.last_timer = timer;
+                due.push(trim);
+            }
+            let logs = due.len() - before;
+            self.pace.record(cx.now, logs as u64, logs == ROUND_LOGS_MAX);
         }
         let (hold, mut batches) = (self.hold(&state, cx.now, conditions), 0);
         self.last_hold = Some(hold);

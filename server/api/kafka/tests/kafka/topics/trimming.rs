@@ -1,9 +1,11 @@
-//! `DeleteRecords`.
+//! `DeleteRecords`, and retention.
+
+use std::collections::BTreeSet;
 
 use protocol::{BatchBuilder, LogAction, LogResponse, merge_batches};
 
 use super::admin::*;
-use crate::harness::{Brokers, Connection, OK, encode, fetch, produce, records, run};
+use crate::harness::{Brokers, Connection, OK, encode, fetch, produce, records, run, wait_ms};
 
 /// Trims one message after another, and checks both the offsets and the log's own count.
 async fn trim_each(
@@ -90,5 +92,23 @@ fn each_partition_has_its_own_result() {
         let trimmed = (0..=18).map(|it| (it, it.into(), OK));
         assert!(results.eq(trimmed.chain([(19, -1, OUT_OF_RANGE), (20, -1, UNKNOWN_TOPIC)])));
         assert_eq!(fetch(client, "t", 7, 18).await.log_start_offset, 7);
+    });
+}
+
+/// Regression: retention trimmed a busy topic at every tick, and each trim is a change of keys.
+#[test]
+fn retention_of_a_busy_topic_adds_few_changes_to_the_history() {
+    run(1, async |brokers| {
+        let client = &mut brokers.client();
+        create(client, "t", 1, &[("retention.bytes", "1000")]).await;
+        let mut starts = BTreeSet::new();
+        for _ in 0..200 {
+            send(client, "t", &[&"x".repeat(500)]).await.unwrap();
+            starts.insert(logs(brokers, "t/").await[0].first);
+            wait_ms(10).await;
+        }
+        assert!((2..8).contains(&starts.len()), "{starts:?}");
+        wait_ms(1_100).await;
+        assert_eq!(logs(brokers, "t/").await[0].messages, 1);
     });
 }
