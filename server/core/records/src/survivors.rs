@@ -2,7 +2,8 @@
 //!
 //! That batch has all offsets of its sources. Each record keeps its offset, its timestamp, its
 //! position and the time of its append, and so do the first and the last offset. Any other removed
-//! offset moves up to the next of those places, so that it needs no span of its own.
+//! offset moves down to the previous of those places, so that it needs no span of its own, and no
+//! reader's lag grows.
 
 use std::ops::ControlFlow;
 
@@ -153,14 +154,17 @@ impl Survivors {
 
     fn spans(&self, first: Place, last: Place) -> Vec<PlacedSpan> {
         let places = self.kept.iter().map(|it| it.place);
-        let (mut spans, mut end, mut time_ms) = (Vec::new(), 0, 0);
-        for place in std::iter::once(first).chain(places).chain([last]) {
-            let count = place.index + 1 - std::mem::replace(&mut end, place.index + 1);
+        let (mut spans, mut previous) = (Vec::new(), first);
+        PlacedSpan { position: first.position, time_ms: first.time_ms, count: 1 }
+            .push_to(&mut spans);
+        for place in places.chain([last]) {
+            let Some(removed) = (place.index - previous.index).checked_sub(1) else { continue };
+            let (position, time_ms) = (previous.position + removed, previous.time_ms);
+            PlacedSpan { position, time_ms, count: removed }.push_to(&mut spans);
             // The times within a restored batch may precede that of the batch before it.
-            time_ms = place.time_ms.max(time_ms);
-            if count > 0 {
-                PlacedSpan { position: place.position, time_ms, count }.push_to(&mut spans);
-            }
+            previous = Place { time_ms: place.time_ms.max(time_ms), ..place };
+            PlacedSpan { position: place.position, time_ms: previous.time_ms, count: 1 }
+                .push_to(&mut spans);
         }
         spans
     }
@@ -178,10 +182,15 @@ pub fn for_each_keyed(
     for_each_record(stored, visit).map(drop)
 }
 
-/// Returns a compacted batch without its first `count` offsets.
+/// Returns a compacted batch without its first `count` offsets. The rest begins after the position
+/// that the last of those had before compaction.
 pub fn skip_offsets(stored: &StoredBatch, count: u64) -> Result<StoredBatch, RecordsError> {
     let mut rest = Survivors::default();
     rest.push_from(stored, count, |_, _| true)?;
+    if let Some([first, last]) = &mut rest.ends {
+        let next = rest.kept.first().map_or(*last, |it| it.place);
+        *first = Place { index: 0, position: next.position - next.index, ..next };
+    }
     let bytes_max = DECOMPRESSED_BYTES_MAX;
     rest.finish().ok_or(RecordsError::TooLarge { what: "the decompressed batch", bytes_max })
 }

@@ -312,7 +312,7 @@ fn compacted_batch_keeps_its_codec_and_the_places_of_its_records() {
 #[test]
 fn compacted_batch_has_golden_bytes() {
     let expected = [
-        "010202170214000800",
+        "010202120714000300",
         "000000000000000000000043ffffffff021c713181000000000009",
         "00000000000003e900000000000003eaffffffffffffffffffffffffffff00000002",
         "100000020201020100",

@@ -116,6 +116,34 @@ fn last_message_of_each_key_keeps_its_offset_position_timestamp_and_headers() {
     });
 }
 
+/// Regression: the removed offsets moved behind the consumer's position, and counted as unread.
+#[test]
+fn lag_of_a_native_consumer_does_not_grow() {
+    run(1, async |brokers| {
+        let client = &mut brokers.client();
+        create(client, "t", 1, &EAGER).await;
+        put(client, 0, &["a=1", "b=1", "b=2", "b=3"]).await.unwrap();
+        let position = logs(brokers, "t/").await[0].last + 1;
+        write_log(brokers, "t/0", LogAction::Move { name: "c".into(), position }).await.unwrap();
+        append(brokers, "other", &["these", "take", "positions"]).await;
+        put(client, 0, &["b=4"]).await.unwrap();
+        wait_ms(ROUND_MS).await;
+        assert_eq!(contents(client).await, ["0:a=1", "4:b=4"]);
+        assert_eq!(logs(brokers, "t/").await[0].consumers[0].lag, 1);
+    });
+}
+
+#[test]
+fn minimum_lag_above_the_maximum_is_refused() {
+    run(1, async |brokers| {
+        let (client, minimum) = (&mut brokers.client(), ("min.compaction.lag.ms", "2"));
+        let answer = try_create(client, new_topic("t", 1, &[EAGER[1], minimum])).await;
+        assert_refused(answer, INVALID_CONFIG, "exceeds");
+        create(client, "t", 1, &EAGER).await;
+        assert_refused(set(client, "t", minimum.0, minimum.1).await, INVALID_CONFIG, "exceeds");
+    });
+}
+
 #[test]
 fn record_without_a_key_and_deleting_records_are_refused() {
     run(1, async |brokers| {
