@@ -165,6 +165,7 @@ impl Catalog {
 
     /// Fails if `topic` cannot be created.
     pub(crate) fn check_new(&self, topic: &Topic) -> Result<(), Failure> {
+        topic.settings.check()?;
         self.check_size(topic)?;
         self.check_unused(topic, 0)
     }

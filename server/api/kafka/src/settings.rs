@@ -51,6 +51,16 @@ impl Settings {
         Ok(())
     }
 
+    /// Fails with `INVALID_CONFIG` if the settings contradict each other.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        match (self.number("min.compaction.lag.ms"), self.number("max.compaction.lag.ms")) {
+            (Some(min), Some(max)) if min > max => Err(invalid(format!(
+                "`min.compaction.lag.ms` of {min} exceeds `max.compaction.lag.ms` of {max}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns a setting to its default.
     pub(crate) fn reset(&mut self, setting: &Definition) {
         self.0.remove(setting.name);

@@ -157,6 +157,7 @@ impl Alteration {
             }
             edit.apply(&setting, &mut settings, environment)?;
         }
+        settings.check()?;
         // A limit without an edit stays as each log has it, even if a native call has changed it.
         let changes_all = self.resets_others || settings.deletes() != topic.settings.deletes();
         let is_changed = |name| changes_all || self.edits.iter().any(|it| it.name.as_str() == name);
