@@ -3,6 +3,8 @@
 //! The map stores 128 bits of a hash with a secret seed instead of each key, so no producer can make
 //! two keys collide.
 
+#![expect(clippy::disallowed_types, reason = "nothing iterates over the map")]
+
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 

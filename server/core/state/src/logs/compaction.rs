@@ -165,7 +165,7 @@ impl Logs {
         let Some(indexes) = log.extents_of(first..=batch.position, messages) else { return false };
         let last = log.extents.get(indexes.end - 1).expect("the extent was just found");
         let bytes_end = last.summary.bytes_end.max(bytes.into());
-        let mark = Mark { first, messages, bytes, bytes_end, ..last.mark() };
+        let mark = Mark { first, bytes_end, messages, bytes, ..last.mark() };
         let mut extent = Extent::new(NewBatch { mark, ..batch }, last.summary.last_revision);
         // A node with an earlier revision does not have this extent.
         extent.summary.closed_revision = revision;

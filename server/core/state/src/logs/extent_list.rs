@@ -124,7 +124,9 @@ impl ExtentList {
         let rebuilt = self.chunks.drain(first..);
         let mut extents: Vec<_> = rebuilt.flat_map(|it| Arc::unwrap_or_clone(it.extents)).collect();
         let removed = extents.splice(indexes.start - skipped..indexes.end - skipped, new).collect();
-        extents.into_iter().for_each(|extent| self.push(extent));
+        for extent in extents {
+            self.push(extent);
+        }
         let (last, old) = (self.chunks.back().expect("`new` is not empty"), later.front());
         let (start, bytes) = (last.end(), last.bytes_upto(usize::MAX));
         let (old_start, old_bytes) = old.map_or((0, 0), |it| (it.start, it.bytes_before));

@@ -463,7 +463,7 @@ fn compaction_frees_a_full_disk_behind_extents_that_hardly_shrink() {
 #[test]
 fn readers_get_the_last_values_through_restarts() {
     for seed in seeds(1) {
-        println!("HOLDFAST_KAFKA_SEED={seed}");
+        eprintln!("HOLDFAST_KAFKA_SEED={seed}");
         let configure = |options: &mut kafka::Options| options.compaction_keys_max = 12;
         run_with(Cluster::start(3), 3, configure, async |brokers| {
             let settings = [EAGER[0], EAGER[1], ("delete.retention.ms", "0")];
