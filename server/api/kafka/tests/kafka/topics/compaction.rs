@@ -333,10 +333,10 @@ fn compaction_frees_a_full_disk() {
 #[test]
 fn prefix_reader_gets_each_message_once_if_its_next_one_is_removed_between_two_pages() {
     run(1, async |brokers| {
-        let (client, large) = (&mut brokers.client(), "x".repeat(600_000));
+        let (client, large) = (&mut brokers.client(), "x".repeat(250_000));
         create(client, "t", 1, &[EAGER[1]]).await;
         put(client, 0, &["first=0"]).await.unwrap();
-        for _ in 0..4 {
+        for _ in 0..14 {
             append(brokers, "t/large", &[&large]).await;
         }
         put(client, 0, &["a=1"]).await.unwrap();
