@@ -13,7 +13,7 @@ use service::Topics;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::policy::Policy;
+use self::policy::Policy;
 use crate::broker::Broker;
 
 mod key_map;
@@ -47,7 +47,7 @@ async fn compact_topic(broker: &Broker, name: &str) {
         yield_now().await;
         // The settings may change while an earlier partition is compacted.
         let Ok(Some(topic)) = broker.catalog.find(name).await else { return };
-        let (Some(policy), Ok(log)) = (topic.settings.compaction(), topic.log(partition)) else {
+        let (Some(policy), Ok(log)) = (Policy::of(&topic.settings), topic.log(partition)) else {
             return;
         };
         compact_partition(broker, &log, policy).await;

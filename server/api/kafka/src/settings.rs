@@ -15,7 +15,6 @@ use protocol::LogRetention;
 
 pub(crate) use self::kind::{Kind, items};
 pub(crate) use self::table::{Definition, Environment};
-use crate::compaction::Policy;
 use crate::failure::Failure;
 
 pub(crate) const RETENTION_MS: &str = "retention.ms";
@@ -102,19 +101,6 @@ impl Settings {
         self.0.get(CLEANUP_POLICY).is_some_and(|it| items(it).any(|policy| policy == "compact"))
     }
 
-    /// Returns when the topic is compacted, if it is, and if its record has valid values for that.
-    pub(crate) fn compaction(&self) -> Option<Policy> {
-        self.compacts().then_some(())?;
-        Some(Policy {
-            segment_bytes: self.value("segment.bytes")?,
-            segment_ms: self.value("segment.ms")?,
-            dirty_ratio_min: self.value("min.cleanable.dirty.ratio")?,
-            lag_ms_min: self.value("min.compaction.lag.ms")?,
-            lag_ms_max: self.value("max.compaction.lag.ms")?,
-            tombstone_ms: self.value("delete.retention.ms")?,
-        })
-    }
-
     /// Returns the topic's own limit on the size of a batch.
     pub(crate) fn batch_bytes_max(&self) -> Option<usize> {
         self.number(BATCH_BYTES).and_then(|bytes| bytes.try_into().ok())
@@ -132,7 +118,8 @@ impl Settings {
         now_ms.saturating_sub(before)..=now_ms.saturating_add(after)
     }
 
-    fn value<T: FromStr>(&self, name: &str) -> Option<T> {
+    /// Returns the value of a setting whose default is fixed, unless the record has an invalid one.
+    pub(crate) fn value<T: FromStr>(&self, name: &str) -> Option<T> {
         self.0
             .get(name)
             .map(String::as_str)

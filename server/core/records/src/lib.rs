@@ -16,6 +16,7 @@ mod checked;
 mod compression;
 mod convert;
 mod error;
+mod for_kafka;
 mod frame;
 pub mod group;
 mod record;
@@ -25,7 +26,8 @@ mod topic;
 
 pub use self::checked::CheckedBatch;
 pub use self::compression::{Compression, DECOMPRESSED_BYTES_MAX};
-pub use self::convert::{Converted, append_for_kafka, find_timestamp, to_native};
+pub use self::convert::{Converted, find_timestamp, to_native};
 pub use self::error::RecordsError;
+pub use self::for_kafka::append_for_kafka;
 pub use self::survivors::{Keyed, Survivors, for_each_keyed, skip_offsets};
 pub use self::topic::{PARTITIONS_MAX, TopicHead};

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use protocol::{Batch, BatchError, RecordsHeader, StoredBatch};
 
-use crate::convert::append_for_kafka;
 use crate::error::RecordsError;
+use crate::for_kafka::append_for_kafka;
 use crate::frame;
 use crate::record::Record;
 

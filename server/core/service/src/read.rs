@@ -653,6 +653,11 @@ fn unlocked_prefix(query: Box<PrefixQuery>) -> Step<Reply> {
     Step::Unlocked(Unlocked::Prefix(query).into())
 }
 
+/// Ends a prefix reader's round of loading once the state is unlocked.
+fn unlocked_round(query: Box<PrefixQuery>) -> Step<Reply> {
+    Step::Unlocked(Unlocked::Round(query).into())
+}
+
 /// Returns the fetch after which a read of partitions ends.
 fn fetch_for_partitions(
     result: partitions::UnfinishedFetch,

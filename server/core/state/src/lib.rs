@@ -112,11 +112,11 @@ pub use level::{
     RETENTION_SNAPSHOT_LEVEL, SCALE_LEVEL, SUPPORTED_LEVEL, TREE_LEVEL,
 };
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-pub use log_format::{LOG_KEYS, LogRecord, log_key_range};
+pub use log_format::{LOG_KEYS, LogCompaction, LogRecord, log_key_range};
 pub use log_view::{BatchRef, LogView, Loss, PrefixReader, log_name_id, log_tail_keys};
 pub use logs::{
-    BatchInfo, BatchRead, ExtentInfo, InvalidExtent, LogCompaction, LogHold, LogValue,
-    LogValueRead, PackTask, StoredLog, ValueContent, fits_extent, is_within_limits,
+    BatchInfo, BatchRead, ExtentInfo, InvalidExtent, LogHold, LogValue, LogValueRead, PackTask,
+    StoredLog, ValueContent, fits_extent, is_within_limits,
 };
 pub use machine::{
     ApplyError, CursorAdvance, DeletedLog, Growth, KeyClass, KeyGrowth, MemoryUsage, MergeTask,

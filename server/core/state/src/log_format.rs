@@ -3,9 +3,11 @@
 //! Only batches are long values. Every other record is inline, so that applying an operation of a
 //! log never reads from disk.
 
+mod compaction;
 mod key;
 mod record;
 
+pub use compaction::LogCompaction;
 pub use key::{LOG_KEYS, log_key_range};
 pub(crate) use key::{
     LogKey, LogKeys, MARKERS, MarkerQueue, Part, TASKS, TIMERS, first_name_key, horizon_key,

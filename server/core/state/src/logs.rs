@@ -40,7 +40,7 @@ mod release;
 mod stored;
 mod totals;
 
-pub use compaction::{ExtentInfo, LogCompaction};
+pub use compaction::ExtentInfo;
 pub use extent::{BatchInfo, fits_extent, is_within_limits};
 pub(crate) use extent::{EXTENT_BATCHES_MAX, Extent, LARGE_BATCH_BYTES, NewBatch};
 pub(crate) use log::{Log, Producer};

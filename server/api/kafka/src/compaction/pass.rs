@@ -173,7 +173,8 @@ impl Pass<'_> {
         let Some(batch) = survivors.finish().filter(|it| it.bytes.len() <= self.value_bytes_max)
         else {
             let log = String::from_utf8_lossy(self.log);
-            tracing::warn!(%log, ?offsets, "compacted, these messages would exceed a batch's size");
+            let (offset, bytes_max) = (offsets.start, self.value_bytes_max);
+            tracing::warn!(%log, offset, bytes_max, "a compacted batch would be too large");
             self.skip(&group);
             return Ok(());
         };

@@ -16,6 +16,8 @@ use protocol::LogRetention;
 use service::CompactionSurvey;
 use service::topics::{ExtentInfo, LogCompaction, LogHold};
 
+use crate::settings::Settings;
+
 /// The dirty share from which a cluster that is short of space compacts any partition.
 const SHORT_RATIO: f64 = 0.1;
 /// A backup agent holds back a partition's compaction by this size, or by that of the earlier extents.
@@ -23,13 +25,13 @@ const HELD_BYTES_MAX: u64 = 1 << 30;
 
 /// The settings of a compacted topic.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) struct Policy {
-    pub(crate) segment_bytes: u64,
-    pub(crate) segment_ms: u64,
-    pub(crate) dirty_ratio_min: f64,
-    pub(crate) lag_ms_min: u64,
-    pub(crate) lag_ms_max: u64,
-    pub(crate) tombstone_ms: u64,
+pub(super) struct Policy {
+    segment_bytes: u64,
+    segment_ms: u64,
+    dirty_ratio_min: f64,
+    lag_ms_min: u64,
+    lag_ms_max: u64,
+    tombstone_ms: u64,
 }
 
 /// What one pass over a partition does.
@@ -50,6 +52,19 @@ pub(super) struct Plan {
 }
 
 impl Policy {
+    /// Returns the policy of a compacted topic.
+    pub(super) fn of(settings: &Settings) -> Option<Policy> {
+        settings.compacts().then_some(())?;
+        Some(Policy {
+            segment_bytes: settings.value("segment.bytes")?,
+            segment_ms: settings.value("segment.ms")?,
+            dirty_ratio_min: settings.value("min.cleanable.dirty.ratio")?,
+            lag_ms_min: settings.value("min.compaction.lag.ms")?,
+            lag_ms_max: settings.value("max.compaction.lag.ms")?,
+            tombstone_ms: settings.value("delete.retention.ms")?,
+        })
+    }
+
     /// Returns the revisions and the time for the [survey](service::Topics::survey) of a partition.
     pub(super) fn limits(self, hold: LogHold, now_ms: u64) -> ([u64; 2], u64) {
         let revisions = [hold.appended_upto.min(hold.trimmed_upto), hold.trimmed_upto];

@@ -20,8 +20,8 @@ use self::window::Window;
 use super::errors::{abort_error, future_position};
 use super::page::Page;
 use super::{
-    LogWait, Query, Reply, STEP_COST_MAX, Step, Unlocked, Usage, View, fetch_for_prefix,
-    unlocked_prefix,
+    LogWait, Query, Reply, STEP_COST_MAX, Step, Usage, View, fetch_for_prefix, unlocked_prefix,
+    unlocked_round,
 };
 use crate::api::op_result::OpResult;
 
@@ -214,7 +214,7 @@ impl View<'_> {
         size.reserve(reading.bytes());
         query.reading = Some(reading);
         Ok(match size.into_missing(self.reader) {
-            None if has_compacted => Step::Unlocked(Unlocked::Round(query).into()),
+            None if has_compacted => unlocked_round(query),
             None => query.end_round()?.map(Reply::Result),
             Some(missing) => Step::NeedsValues(fetch_for_prefix(query, missing)),
         })

@@ -327,7 +327,7 @@ impl Cursor {
     }
 }
 
-fn encode_words<const BYTES: usize>(words: &[u64]) -> [u8; BYTES] {
+pub(super) fn encode_words<const BYTES: usize>(words: &[u64]) -> [u8; BYTES] {
     assert_eq!(size_of_val(words), BYTES);
     let mut bytes = [0; BYTES];
     let mut out = &mut bytes[..];
@@ -337,7 +337,7 @@ fn encode_words<const BYTES: usize>(words: &[u64]) -> [u8; BYTES] {
     bytes
 }
 
-fn decode_words<const WORDS: usize>(value: &[u8]) -> Option<[u64; WORDS]> {
+pub(super) fn decode_words<const WORDS: usize>(value: &[u8]) -> Option<[u64; WORDS]> {
     let (mut reader, mut words) = (ByteReader::new(value), [0; WORDS]);
     for word in &mut words {
         *word = reader.u64()?;

@@ -1,7 +1,8 @@
 //! Describes the extents of a log for its compaction.
 
 use super::LogView;
-use crate::logs::{ExtentInfo, Log, LogCompaction};
+use crate::log_format::LogCompaction;
+use crate::logs::{ExtentInfo, Log};
 
 impl LogView<'_> {
     /// Returns the progress of compaction, unless the log cannot be compacted: it has never had an

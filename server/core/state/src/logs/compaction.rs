@@ -5,38 +5,13 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use engine::bytes_reader::Cursor;
-
 use super::edit::Undo;
 use super::extent::{Extent, NewBatch};
 use super::log::Log;
-use super::records::{Record, read_words};
+use super::records::Record;
 use super::totals::Sign;
 use super::{Logs, table_key};
-use crate::log_format::{LogKeys, Mark};
-use crate::packing::{LENGTH_MISMATCH, Problem, put_words};
-
-/// The progress of a log's compaction by key. No backup has it, because an archive may restore
-/// messages that compaction has removed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LogCompaction {
-    /// The number of times that the progress has been saved. It fences earlier compactors.
-    pub epoch: u64,
-    /// No message after this position has been removed, or has superseded another.
-    pub upto_position: u64,
-    /// A backup of an earlier revision may need a message that has been removed.
-    pub upto_revision: u64,
-    /// Every message below this offset has removed the earlier ones with its key.
-    pub clean_offset: u64,
-    /// The exception to `clean_offset`: superseded messages may remain below this offset.
-    pub skipped_offset: u64,
-    /// The `clean_offset` of an earlier time, if there are tombstones below it, and otherwise 0.
-    pub tombstones_offset: u64,
-    /// That time, in milliseconds since the Unix epoch.
-    pub tombstones_ms: u64,
-    /// The revision at that time.
-    pub tombstones_revision: u64,
-}
+use crate::log_format::{LogCompaction, LogKeys, Mark};
 
 /// Describes an extent that is not trimmed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,43 +28,6 @@ pub struct ExtentInfo {
     pub bytes: u64,
     /// The size of the batches in all later extents.
     pub later_bytes: u64,
-}
-
-impl LogCompaction {
-    pub(super) fn to_words(self) -> [u64; 8] {
-        [
-            self.epoch,
-            self.upto_position,
-            self.upto_revision,
-            self.clean_offset,
-            self.skipped_offset,
-            self.tombstones_offset,
-            self.tombstones_ms,
-            self.tombstones_revision,
-        ]
-    }
-
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
-        put_words(self.to_words(), out);
-    }
-
-    pub(crate) fn decode(record: &[u8]) -> Result<LogCompaction, Problem> {
-        let reader = &mut Cursor::new(record);
-        let [epoch, upto_position, upto_revision, clean_offset] = read_words(reader)?;
-        let [skipped_offset, tombstones_offset, tombstones_ms, tombstones_revision] =
-            read_words(reader)?;
-        let compaction = LogCompaction {
-            epoch,
-            upto_position,
-            upto_revision,
-            clean_offset,
-            skipped_offset,
-            tombstones_offset,
-            tombstones_ms,
-            tombstones_revision,
-        };
-        if reader.remaining() == 0 { Ok(compaction) } else { Err(LENGTH_MISMATCH) }
-    }
 }
 
 impl Log {

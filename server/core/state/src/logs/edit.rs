@@ -8,13 +8,12 @@ use std::mem;
 use protocol::LogRetention;
 use triomphe::Arc;
 
-use super::compaction::LogCompaction;
 use super::extent::{Extent, NewBatch, Storage, Summary};
 use super::log::{Identity, LOG_DELETED, Log, Producer};
 use super::records::Record;
 use super::totals::{Sign, Totals};
 use super::{Logs, TableKey, table_key};
-use crate::log_format::{Head, LogKeys};
+use crate::log_format::{Head, LogCompaction, LogKeys};
 use crate::quota::QuotaUsage;
 
 /// Reverts one change of a log.

@@ -9,12 +9,11 @@ use std::collections::VecDeque;
 
 use engine::tree::Key;
 
-use super::compaction::LogCompaction;
 use super::extent::Extent;
 use super::extent_list::ExtentList;
 use super::{TableKey, table_key};
 use crate::hash::{Domain, ItemHash};
-use crate::log_format::{Cursor, LogKeys};
+use crate::log_format::{Cursor, LogCompaction, LogKeys};
 use crate::quota::Amount;
 
 /// The value of [`Identity::deleted`] once the log itself is deleted.

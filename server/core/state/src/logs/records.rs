@@ -11,10 +11,10 @@ use protocol::is_log_name;
 use smallvec::SmallVec;
 
 use super::TableKey;
-use super::compaction::LogCompaction;
 use super::extent::{EXTENT_BATCHES_MAX, Element, Extent, Storage, Summary, digest_of};
 use super::log::{Identity, Log, Producer};
 use crate::item::INLINE_BYTES_MAX;
+use crate::log_format::LogCompaction;
 use crate::packing::{LENGTH_MISMATCH, Problem, TOO_LONG, put_words, read_location};
 use crate::record_kind::Kind;
 use crate::record_size::LOCATION_BYTES;
@@ -149,7 +149,7 @@ impl Record<'_> {
     pub(crate) fn encode(self, log: &Log, out: &mut Vec<u8>) {
         match self {
             Record::Log => log.encode(out),
-            Record::Compaction(progress) => progress.encode(out),
+            Record::Compaction(progress) => out.extend(progress.encode()),
             Record::Producer(producer) => put_words(producer.to_words(), out),
             Record::Extent(extent) => extent.encode(out),
         }
@@ -161,7 +161,7 @@ impl LogsRecord {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             LogsRecord::Log(log) => log.encode(out),
-            LogsRecord::Compaction(progress) => progress.encode(out),
+            LogsRecord::Compaction(progress) => out.extend(progress.encode()),
             LogsRecord::Producer(producer) => put_words(producer.to_words(), out),
             LogsRecord::Extent(extent) => extent.encode(out),
         }
@@ -404,7 +404,7 @@ fn read_numbers<const N: usize>(reader: &mut Cursor<'_>) -> Result<[u32; N], Pro
     Ok(numbers)
 }
 
-pub(super) fn read_words<const N: usize>(reader: &mut Cursor<'_>) -> Result<[u64; N], Problem> {
+fn read_words<const N: usize>(reader: &mut Cursor<'_>) -> Result<[u64; N], Problem> {
     let mut words = [0; N];
     for word in &mut words {
         *word = reader.u64().ok_or(LENGTH_MISMATCH)?;

@@ -7,8 +7,7 @@ use protocol::{
 
 use super::{APPEND, Header, IF, LOG, Operation, Operations};
 use crate::limits::VALUE_BYTES_MAX;
-use crate::log_format::{LOG_KEYS, LogKeys, Part};
-use crate::logs::LogCompaction;
+use crate::log_format::{LOG_KEYS, LogCompaction, LogKeys, Part};
 
 /// An operation on a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -178,7 +177,7 @@ impl<'a> LogOperation<'a> {
             }
             LogOpcode::Replace => is_batch && spans().is_some() && Batch::has_records(self.value),
             LogOpcode::SaveCompaction => {
-                part == Part::Head && LogCompaction::decode(self.value).is_ok()
+                part == Part::Head && LogCompaction::decode(self.value).is_some()
             }
             LogOpcode::RestoreBatch => is_batch && spans().is_some(),
             LogOpcode::Merge => is_batch && (is_empty || spans().is_some()),

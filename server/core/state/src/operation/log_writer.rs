@@ -4,8 +4,7 @@ use bytes::Bytes;
 use protocol::{CursorKind, LogAction, LogWrite, RetentionChange, StoredBatch};
 
 use super::{LogOpcode, LogOperation, Operation, OperationWriter};
-use crate::log_format::LogKeys;
-use crate::logs::LogCompaction;
+use crate::log_format::{LogCompaction, LogKeys};
 
 /// A change that the compaction of a log makes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -129,8 +128,7 @@ pub fn encode_compaction_step(log: &[u8], id: u64, step: &CompactionStep) -> Byt
     let (mut writer, log) = (OperationWriter::default(), LogKeys(log));
     match step {
         CompactionStep::Save(progress) => {
-            let mut value = Vec::new();
-            progress.encode(&mut value);
+            let value = progress.encode();
             writer.write_log(LogOpcode::SaveCompaction, &log.head(), &value, [id, 0, 0]);
         }
         CompactionStep::Replace(epoch, StoredBatch { position, bytes, .. }) => {

@@ -2,8 +2,9 @@
 
 use super::value_batcher::Ready;
 use super::{InputKind, Restorer};
-use crate::log_format::LogKeys;
-use crate::logs::{Extent, LargeValues, Log, LogCompaction, LogsRecord, Producer, Received};
+use crate::log_format::{LogCompaction, LogKeys};
+use crate::logs::{Extent, LargeValues, Log, LogsRecord, Producer, Received};
+use crate::packing::LENGTH_MISMATCH;
 use crate::snapshot::records::{Kind, Problem};
 
 impl Restorer {
@@ -14,7 +15,8 @@ impl Restorer {
             self.log = (log.name().to_vec(), log.id());
             (LogsRecord::Log(Box::new(log)), Vec::new())
         } else if kind == Kind::Compaction {
-            (LogsRecord::Compaction(Box::new(LogCompaction::decode(body)?)), Vec::new())
+            let progress = LogCompaction::decode(body).ok_or(LENGTH_MISMATCH)?;
+            (LogsRecord::Compaction(Box::new(progress)), Vec::new())
         } else if kind == Kind::Producer {
             (LogsRecord::Producer(Box::new(Producer::decode(body)?)), Vec::new())
         } else {

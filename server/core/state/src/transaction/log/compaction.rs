@@ -4,9 +4,9 @@ use engine::bytes_reader::length_u32;
 use protocol::{Batch, RecordsHeader};
 
 use super::{Executed, Execution};
-use crate::log_format::{Mark, Part};
+use crate::log_format::{LogCompaction, Mark, Part};
 use crate::log_view::LogView;
-use crate::logs::{LogCompaction, NewBatch};
+use crate::logs::NewBatch;
 use crate::operation::{LocatedOperation, LogOperation};
 use crate::outcome::AbortReason;
 
