@@ -24,8 +24,7 @@ use crate::insecure_check::{self, Verdict};
 use crate::ports::{Ports, host_of, is_revocation_list, revoked_file};
 use crate::{jwt_keys, log_output};
 
-const RENEW_LIST: &str =
-    "give the node a current list of each CA; `holdfast cert crl` creates or renews one";
+const RENEW_LIST: &str = "give the node a current list of each CA; `holdfast cert crl` renews one";
 const RESTORE_REVOKED: &str = "copy the file from another member, or start the node once with \
     --tls-crl-reset, which keeps only the revocations of the installed lists";
 

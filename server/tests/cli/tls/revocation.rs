@@ -40,7 +40,6 @@ fn authority() -> Certificates {
         fs::remove_file(path("admin")).unwrap();
     }
     files.issue("user admin");
-    files.issue("crl");
     files
 }
 
@@ -370,7 +369,6 @@ fn failed_cert_revoke_leaves_the_list_unchanged() {
 #[test]
 fn concurrent_revocations_of_certificates_with_one_name_are_all_kept() {
     let (files, mut serials) = (Certificates::new(), BTreeSet::new());
-    files.issue("crl");
     for _ in 0..8 {
         files.issue("user admin --force");
         assert!(serials.insert(serial(&files, "admin")), "serial numbers are distinct");
@@ -386,12 +384,34 @@ fn concurrent_revocations_of_certificates_with_one_name_are_all_kept() {
     assert_eq!(cert(&files, "crl -o json").json()["serials"].as_array().unwrap().len(), 8);
 }
 
-/// Regression test: in a directory without the list, `cert revoke` silently started a new one.
+/// Regression test: in a directory without the list, a revocation or a renewal silently started a
+/// new list, which lacked the earlier revocations.
 #[test]
-fn cert_revoke_does_not_start_a_list() {
+fn missing_list_is_created_only_on_request() {
     let files = Certificates::new();
-    cert(&files, "revoke node.crt").expect(1, &["ca.crl does not exist", "holdfast cert crl"]);
-    assert!(!files.0.root().join("ca.crl").exists());
+    let serials = |line: &str| cert(&files, &format!("{line} -o json")).json()["serials"].clone();
+    assert_eq!(serials("revoke --serial 80"), serde_json::json!(["80"]));
+    assert_eq!(serials("crl --new"), serde_json::json!(["80"]), "an existing list is kept");
+    fs::remove_file(files.0.path("ca.crl")).unwrap();
+    for line in ["revoke node.crt", "crl"] {
+        cert(&files, line).expect(1, &["ca.crl does not exist", "holdfast cert crl --new"]);
+        assert!(!files.0.root().join("ca.crl").exists());
+    }
+    assert_eq!(serials("crl --new"), serde_json::json!([]));
+}
+
+#[test]
+fn new_ca_replaces_a_list_only_with_force() {
+    let files = Certificates::new();
+    files.issue("revoke --serial 80");
+    let list = files.0.read("ca.crl");
+    for name in ["ca.crt", "ca.key"] {
+        fs::remove_file(files.0.path(name)).unwrap();
+    }
+    cert(&files, "ca").expect(1, &["ca.crl already exists"]);
+    assert_eq!(files.0.read("ca.crl"), list);
+    files.issue("ca --force");
+    assert_eq!(cert(&files, "crl -o json").json()["serials"], serde_json::json!([]));
 }
 
 /// Regression test: `--force` overwrote the only record of a certificate that was still valid.
@@ -404,7 +424,6 @@ fn all_certificates_of_a_user_are_revoked_by_name() {
     };
     files.issue("user alice");
     files.issue("ca --force");
-    files.issue("crl");
     // Neither the certificate of the previous CA nor that of a node belongs to the user.
     files.issue("node alice --force");
     cert(&files, "revoke --user alice").expect(1, &["no certificate of the user `alice`"]);

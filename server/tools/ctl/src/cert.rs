@@ -21,6 +21,9 @@ mod kubernetes;
 mod record;
 mod revoke;
 
+/// The default time until a revocation list is outdated.
+const LIST_DAYS: u32 = 365;
+
 const LONG_ABOUT: &str = "\
 Create and inspect certificates for TLS and mutual TLS (mTLS).
 
@@ -34,11 +37,11 @@ these files automatically when you replace them.";
 
 const AFTER_HELP: &str = "\
 Examples:
-  holdfast cert ca                  create ca.crt and ca.key
+  holdfast cert ca                  create ca.crt, ca.key and an empty ca.crl
   holdfast cert node db1 10.0.0.1   create db1.crt and db1.key, for --tls-cert and --tls-key
   holdfast cert user admin          create admin.crt and admin.key, for --cert and --key
   holdfast cert show admin.crt      show the names, the issuer and the expiry date
-  holdfast cert crl                 create an empty ca.crl for --tls-crl, or renew it
+  holdfast cert crl                 renew ca.crl, the revocation list for --tls-crl
   holdfast cert revoke admin.crt    add the certificate to ca.crl
   holdfast cert revoke --user app   add all certificates of the user app to ca.crl
   holdfast serve --listen 10.0.0.1:7400 --tls-cert db1.crt --tls-key db1.key --tls-ca ca.crt
@@ -92,8 +95,11 @@ enum Command {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Renew ca.crl before it is outdated, or create it without entries
+    /// Renew ca.crl before it is outdated
     Crl {
+        /// Create an empty list if ca.crl is missing, for a CA that has never had one
+        #[arg(long)]
+        new: bool,
         #[command(flatten)]
         list: ListArgs,
     },
@@ -137,7 +143,7 @@ struct IssueArgs {
 #[derive(Debug, clap::Args)]
 struct ListArgs {
     /// Days until the list is outdated; nodes then still apply it, but raise an alert
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    #[arg(long, value_name = "N", default_value_t = LIST_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// The directory of ca.crt, ca.key and ca.crl
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -150,7 +156,9 @@ struct ListArgs {
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let (files, output) = match args.command {
         Command::Ca { days, place } => {
-            (issue::authority(days)?.write(&place.dir, "ca", place.force)?, place.output)
+            let files = issue::authority(days)?.write(&place.dir, "ca", place.force)?;
+            revoke::create(&place.dir, LIST_DAYS)?;
+            (files, place.output)
         }
         Command::Node { hosts, issue } => {
             let name = hosts.first().expect("clap requires a host").clone();
@@ -160,9 +168,12 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             (sign(&Subject::User(name.clone()), &name, &issue)?, issue.place.output)
         }
         Command::Revoke { files, user, serial, list } => {
-            return update_list(Targets { files, users: user, serials: serial }, &list);
+            let targets = Targets { files, users: user, serials: serial, may_create: false };
+            return update_list(targets, &list);
         }
-        Command::Crl { list } => return update_list(Targets::default(), &list),
+        Command::Crl { new, list } => {
+            return update_list(Targets { may_create: new, ..Targets::default() }, &list);
+        }
         Command::Show { file, output } => return show(&file, output.format),
         Command::Kubernetes(args) => return kubernetes::run(&args),
     };

@@ -179,7 +179,8 @@ impl Issued {
         }
         let [cert, key] = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
         let mut files = Files { cert, key, replaced: None };
-        let existing = [&files.cert, &files.key].into_iter().find(|file| file.exists());
+        let list = (name == "ca").then(|| dir.join(super::revoke::LIST));
+        let existing = [&files.cert, &files.key].into_iter().chain(&list).find(|it| it.exists());
         if let Some(existing) = existing.filter(|_| !force) {
             let consequence = if name == "ca" {
                 "a new CA does not verify the certificates that the old CA signed"

@@ -1,9 +1,9 @@
 //! Creates, extends and renews `ca.crl`, the CA's certificate revocation list.
 //!
 //! The file is the CA's only record of revocations. So a file that cannot be verified is never
-//! replaced, and only `cert crl` creates a missing one.
+//! replaced, and a missing one is created only with the CA, or on request.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,6 +26,9 @@ use crate::outcome::Failure;
 /// The maximum length of a serial number in RFC 5280.
 const SERIAL_BYTES_MAX: usize = 20;
 
+/// The name of the list in the CA's directory.
+pub(super) const LIST: &str = "ca.crl";
+
 /// The big-endian bytes of a serial number.
 #[derive(Clone, Debug)]
 pub(super) struct Serial(Vec<u8>);
@@ -36,6 +39,8 @@ pub(super) struct Targets {
     pub(super) files: Vec<PathBuf>,
     pub(super) users: Vec<String>,
     pub(super) serials: Vec<Serial>,
+    /// Whether a missing list means that the CA has revoked nothing.
+    pub(super) may_create: bool,
 }
 
 /// The list that [`update`] has written.
@@ -58,9 +63,18 @@ pub(super) fn parse_serial(text: &str) -> Result<Serial, String> {
     serial.ok_or_else(|| format!("expected 1 to {} hexadecimal digits", 2 * SERIAL_BYTES_MAX))
 }
 
+/// Writes the empty list of the new CA in `dir`, in place of the list of a CA that it has replaced.
+pub(super) fn create(dir: &Path, days: u32) -> Result<Updated, Failure> {
+    let path = dir.join(LIST);
+    if path.symlink_metadata().is_ok() {
+        fs::remove_file(&path).map_err(|error| io_failure(&path, &error))?;
+    }
+    update(dir, Targets { may_create: true, ..Targets::default() }, days)
+}
+
 /// Adds the `targets` to `ca.crl` in `dir`, and signs the list for another `days`.
 pub(super) fn update(dir: &Path, targets: Targets, days: u32) -> Result<Updated, Failure> {
-    let Targets { mut files, users, mut serials } = targets;
+    let Targets { mut files, users, mut serials, may_create } = targets;
     let ca = Authority::read(dir)?;
     for user in &users {
         files.extend(record::of_user(dir, user, &ca)?);
@@ -71,15 +85,13 @@ pub(super) fn update(dir: &Path, targets: Targets, days: u32) -> Result<Updated,
     // Concurrent commands must not overwrite each other's entries.
     let directory = File::open(dir).and_then(|directory| directory.lock().map(|()| directory));
     let directory = directory.map_err(|error| io_failure(dir, &error))?;
-    let path = dir.join("ca.crl");
+    let path = dir.join(LIST);
     let (mut entries, number) = match path.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && serials.is_empty() => {
-            (Vec::new(), 0)
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound && may_create => (Vec::new(), 0),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(Failure::failed(format!("{} does not exist", path.display())).hint(
                 "a new list would lack the earlier revocations, so copy the current list from a \
-                 node; if this CA has never had one, create it with `holdfast cert crl`",
+                 node; if this CA has never had one, create it with `holdfast cert crl --new`",
             ));
         }
         _ => read(&path, &ca)?,
