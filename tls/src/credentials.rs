@@ -98,6 +98,14 @@ impl Credentials {
         self.0.material().path.clone()
     }
 
+    /// Returns the CA certificates that have signed the last one of [`Credentials::in_use`], each
+    /// with the CA file and its position there. A CA that was renewed with its key may have several.
+    pub fn anchors(&self) -> Vec<(&Path, usize, CertificateDer<'static>)> {
+        let anchors = self.0.material().anchors.clone().into_iter();
+        let file = self.0.sources.ca.as_deref();
+        anchors.filter_map(|(position, ca)| Some((file?, position, ca))).collect()
+    }
+
     /// Reloads the certificate, key, CA and revocation files if they have changed, checking at most
     /// once per second. Every handshake also calls this.
     pub async fn refresh(&self) {

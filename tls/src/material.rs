@@ -63,6 +63,8 @@ pub(crate) struct Material {
     pub(crate) links: Vec<Link>,
     /// The leaf certificate, followed by the intermediate certificates needed to verify it.
     pub(crate) path: Vec<CertificateDer<'static>>,
+    /// The certificates of the CA file that have signed the end of `path`, with their positions.
+    pub(crate) anchors: Vec<(usize, CertificateDer<'static>)>,
     pub(crate) problems: Vec<Problem>,
     /// The lazily built client configurations, indexed by [`Remote`].
     clients: [OnceLock<Arc<ClientConfig>>; 3],
@@ -108,9 +110,20 @@ impl Sources {
                 links = trust.links(&key.cert, UnixTime::now()).unwrap_or_default();
             }
         }
+        let anchors = path.last().map_or_default(|last| trust.issuers_of(last));
         let (clients, servers) = Default::default();
         let (trust, revocations) = (Arc::new(trust), self.revocations.clone());
-        Ok(Material { identity, trust, revocations, links, path, problems, clients, servers })
+        Ok(Material {
+            identity,
+            trust,
+            revocations,
+            links,
+            path,
+            anchors,
+            problems,
+            clients,
+            servers,
+        })
     }
 }
 

@@ -78,6 +78,16 @@ impl Trust {
         self.roots.subjects()
     }
 
+    /// The certificates that have signed `certificate`, each with its position in the CA file.
+    pub(crate) fn issuers_of(
+        &self,
+        certificate: &CertificateDer<'_>,
+    ) -> Vec<(usize, CertificateDer<'static>)> {
+        let all = self.certificates.iter().enumerate();
+        let issuers = all.filter(|(_, ca)| crate::signature::is_issued_by(certificate, ca));
+        issuers.map(|(position, ca)| (position, ca.clone())).collect()
+    }
+
     pub(crate) fn has_subject(&self, name: &[u8]) -> bool {
         self.roots.roots.iter().any(|root| *root.subject == *name)
     }

@@ -122,11 +122,13 @@ fn of_issue(Issue { check, severity, message, hint }: &Issue) -> Finding {
     }
 }
 
-/// Reports how long each of the node's TLS certificates remains valid. Skips invalid and expired
-/// certificates, because the configuration check already reports them.
+/// Reports how long the node's TLS certificates and their CAs remain valid. Skips invalid and
+/// expired certificates, because the configuration check already reports them.
 fn expiry(ports: &Ports) -> Vec<Finding> {
     const ADVICE: &str =
         "renew it, for example with `holdfast cert node`; the node reloads it without a restart";
+    const CA_ADVICE: &str = "clients reject the certificates of an expired CA; replace it as in \
+        `Rotate the CA` of docs/operations/tls.md";
     let now = Clock::start().wall_s();
     let problems: Vec<_> = ports.credentials.iter().flat_map(tls::Credentials::problems).collect();
     let mut findings = Vec::new();
@@ -142,7 +144,8 @@ fn expiry(ports: &Ports) -> Vec<Finding> {
             _ if problems.iter().any(is_invalid) => {}
             Validity::Good { .. } => findings.push(Finding::ok("certificate", text)),
             Validity::Due { .. } | Validity::Early | Validity::Ended => {
-                findings.push(Finding::warning("certificate", text, ADVICE));
+                let advice = if certificate.is_authority { CA_ADVICE } else { ADVICE };
+                findings.push(Finding::warning("certificate", text, advice));
             }
         }
     }

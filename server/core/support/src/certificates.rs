@@ -187,7 +187,7 @@ impl fmt::Display for Validity {
     }
 }
 
-/// The earliest expiry and renewal times among the certificates that a node presents.
+/// The earliest expiry and renewal times among a node's certificates and their CAs.
 #[derive(Clone, Debug, Default)]
 pub struct EarliestExpiry {
     end: Arc<AtomicI64>,
@@ -224,7 +224,7 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
             let age = certificate.validity(now);
             if !matches!(age, Validity::Good { .. }) && !has_warned {
                 warned_on = today;
-                tracing::warn!(file = %file.display(), intermediate = position > 0, "certificate \
+                tracing::warn!(file = %file.display(), number = position + 1, "certificate \
                     {age}: replace the file; the node reloads it without a restart");
             }
         }
@@ -235,16 +235,21 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
     }
 }
 
-/// Returns the certificates that TLS handshakes currently use. Each comes with its file and its
-/// position in the chain. A file may now contain a different certificate, if the node rejected the
-/// new one.
+/// Returns the certificates that TLS handshakes currently use, and the CAs that have issued them.
+/// Each comes with its file and its position there. A file may now contain a different certificate,
+/// if the node rejected the new one.
 pub fn in_use(credentials: &[Credentials]) -> Vec<(&Path, usize, Certificate)> {
     let mut all = Vec::new();
     for credentials in credentials {
         let Some(file) = credentials.file() else { continue };
-        for (position, der) in credentials.in_use().iter().enumerate() {
-            let entry = Certificate::parse(der).map(|certificate| (file, position, certificate));
-            all.extend(entry.filter(|entry| !all.contains(entry)));
+        let parse = |(file, position, der)| Some((file, position, Certificate::parse(&der)?));
+        let chain = credentials.in_use().into_iter().enumerate();
+        let chain = chain.filter_map(|(position, der)| parse((file, position, der)));
+        let anchors = credentials.anchors().into_iter().filter_map(parse);
+        for entry in chain.chain(anchors.max_by_key(|(_, _, ca)| ca.ends)) {
+            if !all.contains(&entry) {
+                all.push(entry);
+            }
         }
     }
     all

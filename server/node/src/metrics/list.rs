@@ -725,7 +725,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_certificate_end_time_seconds",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Earliest expiry of the certificates in use, as Unix time; only with TLS",
+        help: "Earliest expiry of the certificates in use and of their CAs, as Unix time; only with TLS",
         read: |snapshot| {
             let end = u64::try_from(snapshot.node.certificate_expiry.seconds()).ok();
             samples(end.filter(|end| *end > 0), Sample::from)

@@ -166,7 +166,8 @@ fn doctor_reports_what_check_reports() {
         // Use a data directory that `doctor` cannot write to, so that it skips the slow disk
         // measurement.
         let report = run(site.command(&["doctor"]).args(["--data", "/proc/holdfast"]));
-        let mut lines = report.text().lines().filter(|line| line.contains(" certificate "));
+        let lines = report.text().lines().filter(|line| line.contains(" certificate "));
+        let mut lines = lines.filter(|line| !line.contains("ca.crt: expires in"));
         assert!(lines.all(|line| line.starts_with("bad ")), "{}", report.text());
         assert!(report.text().contains(why), "{}", report.text());
     };
@@ -239,6 +240,20 @@ fn expiry_metric_follows_the_certificates_in_use() {
     site.await_expiry(3001);
     site.install("node", &renewed, &[]);
     site.await_expiry(3003);
+}
+
+/// Regression test: nothing reported the expiry of the CA, after which clients reject every node.
+#[test]
+fn expiry_metric_includes_only_the_ca_that_has_issued_the_certificate() {
+    let mut site = Site::new();
+    let namesake = ca("root", None, |it| it.not_after = date_time_ymd(3000, 1, 1));
+    let issuer = ca("root", None, |it| it.not_after = date_time_ymd(3001, 1, 1));
+    let next = ca("root", None, |it| it.not_after = date_time_ymd(3003, 1, 1));
+    site.write("ca.crt", &[&namesake, &issuer, &next].map(|it| it.pem.as_str()).concat());
+    let node = leaf(Some(&issuer), |it| it.not_after = date_time_ymd(3002, 1, 1));
+    site.install("node", &node, &[]);
+    site.serve(&[]);
+    site.await_expiry(3001);
 }
 
 /// Regression test: a certificate that followed another one on the same line was dropped silently.
