@@ -17,7 +17,7 @@ pub struct JwtConfig {
     pub user_claim: Option<String>,
     /// The text that precedes the claim in the user's name.
     pub user_prefix: Option<String>,
-    /// Whether a token may name a user who has a password.
+    /// Whether a token may name `root`, `backup` or a user who has a password.
     pub accepts_password_users: bool,
     /// Whether the claim `email` names a user even if the issuer has not verified the address.
     pub accepts_unverified_email: bool,

@@ -93,6 +93,26 @@ fn jwt_names_a_user_with_a_password_only_if_the_node_allows_that() {
     get(&lenient).expect(3, &[]);
 }
 
+/// Regression test: the chart's `root` and `backup` have no password, so a JWT could name them.
+#[test]
+fn jwt_cannot_name_the_users_of_the_chart() {
+    let issuer = Issuer::new(1);
+    let keys = Dir::with(&[("keys", &issuer.pem())]);
+    let ports = layout(1).listen(Port::Admin).listen(Port::Etcd).listen(Port::Zookeeper);
+    let node = Node::of(ports.flags(["--jwt-keys", &keys.path("keys")]).flags(CLAIMS));
+    node.put("key", "first");
+    node.run(&["user", "add", USER, "--role", "admin", "--no-password"]).expect(0, &[]);
+    let run_as = |user: &str, arguments: &[&str]| {
+        node.files().write("token", issuer.token(user, now_s() + 3_600));
+        node.run(&[&LOGIN[..], arguments].concat())
+    };
+    for name in ["root", "backup"] {
+        run_as(USER, &["user", "add", name, "--role", "admin", "--no-password"]).expect(0, &[]);
+        run_as(name, &["get", "key"]).expect(1, &["reserved name", "--jwt-password-users"]);
+        assert_eq!(read_on_other_ports(&node, &issuer.token(name, now_s() + 3_600)).0, [false; 3]);
+    }
+}
+
 #[test]
 fn every_port_admits_only_valid_jwts_and_no_output_contains_one() {
     let issuer = Issuer::new(1);

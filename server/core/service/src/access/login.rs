@@ -248,8 +248,8 @@ impl Service {
         let is_foreign = caller.jwt().is_some_and(|login| login.names_foreign_user(&state));
         match caller {
             Caller::User { name, .. } if is_foreign => Some(format!(
-                "user {name} has a password, so a JWT cannot name it; add a user with --no-password, \
-                 or start the nodes with --jwt-password-users"
+                "user {name} has a password or a reserved name, so a JWT cannot name it; add another \
+                 user with --no-password, or start the nodes with --jwt-password-users"
             )),
             Caller::Nobody if is_tls || is_enforced => Some(
                 "authentication required: present a client certificate (--cert and --key) or log \

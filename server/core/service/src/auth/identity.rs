@@ -237,7 +237,8 @@ impl Claims<'_> {
             && let Some(Ok(login)) = self.jwt(service)
         {
             let is_foreign = login.names_foreign_user(&service.replica.read_state());
-            let problem = if is_foreign { "has a password" } else { "does not exist" };
+            let problem =
+                if is_foreign { "has a password or a reserved name" } else { "does not exist" };
             let reason = format_args!("the JWT's user {problem}");
             return audit::rejected(self.source(), login.user(), reason);
         }

@@ -12,6 +12,9 @@ use tokio::sync::Notify;
 
 use crate::queue::ClientQueue;
 
+/// The users that the Helm chart creates without a password. Both can read all data.
+const CERTIFICATE_USERS: [&str; 2] = ["root", "backup"];
+
 /// The login that all connections with one token share. It is equal only to itself.
 pub struct JwtLogin {
     user: String,
@@ -33,11 +36,14 @@ impl JwtLogin {
         &self.user
     }
 
-    /// Whether the token names a user who has a password, and must not. Such a user was not created
-    /// for the issuer, which could otherwise act as any administrator.
+    /// Whether the token names a user who has a password or one of [`CERTIFICATE_USERS`], and must
+    /// not. Such a user was not created for the issuer, which could otherwise act as any
+    /// administrator.
     pub(crate) fn names_foreign_user(&self, state: &State) -> bool {
         !self.accepts_password_user
-            && state.get(&Record::User(&self.user).to_key()).is_some_and(|it| it.value_bytes > 0)
+            && state.get(&Record::User(&self.user).to_key()).is_some_and(|record| {
+                record.value_bytes > 0 || CERTIFICATE_USERS.contains(&self.user.as_str())
+            })
     }
 
     /// Whether the token has expired or its key was removed.

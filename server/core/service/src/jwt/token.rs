@@ -23,7 +23,7 @@ pub struct Policy {
     pub user_claim: String,
     /// The text that precedes the claim in the user's name, which confines the issuer to such users.
     pub user_prefix: String,
-    /// Whether a token may name a user who has a password.
+    /// Whether a token may name `root`, `backup` or a user who has a password.
     pub accepts_password_users: bool,
     /// Whether the claim `email` names a user even if the issuer has not verified the address.
     pub accepts_unverified_email: bool,

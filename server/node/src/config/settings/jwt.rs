@@ -40,7 +40,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         flag: "jwt-password-users",
         value_name: "",
-        help: "Accept a JWT that names a user who has a password, such as `root`",
+        help: "Accept a JWT that names `root`, `backup` or a user who has a password",
         set: |draft, text| {
             switch(text).map(|is_on| draft.config.jwt.accepts_password_users = is_on)
         },
