@@ -186,6 +186,19 @@ impl Session {
         self.request_locks(names, request, wait).await
     }
 
+    /// Like [`Session::lock_with`], but fails with [`Error::LockUnavailable`], which has the first
+    /// name, if the locks did not become available within `wait`.
+    pub async fn acquire_with(
+        &self,
+        names: impl IntoIterator<Item = impl Into<Bytes>>,
+        options: LockOptions,
+        wait: Wait,
+    ) -> Result<LockGuard> {
+        let names = names.into_iter().map(Into::into).collect::<Vec<Bytes>>();
+        let name = names.first().cloned().unwrap_or_default();
+        self.lock_with(names, options, wait).await?.ok_or(Error::LockUnavailable { name })
+    }
+
     async fn request_locks(
         &self,
         names: Vec<Bytes>,

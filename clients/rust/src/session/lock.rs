@@ -226,6 +226,22 @@ impl Client {
             };
         }
     }
+
+    /// Like [`Client::lock_with`], but fails with [`Error::LockUnavailable`], which has the first
+    /// name, if the locks did not become available within `wait`.
+    pub async fn acquire_with(
+        &self,
+        names: impl IntoIterator<Item = impl Into<Bytes>>,
+        options: LockOptions,
+        wait: Wait,
+        ttl: Duration,
+        label: impl Into<Bytes>,
+    ) -> Result<LockGuard> {
+        let names = names.into_iter().map(Into::into).collect::<Vec<Bytes>>();
+        let name = names.first().cloned().unwrap_or_default();
+        let guard = self.lock_with(names, options, wait, ttl, label).await?;
+        guard.ok_or(Error::LockUnavailable { name })
+    }
 }
 
 /// The total time that one lock acquisition may wait, even if it has to open several sessions.

@@ -50,6 +50,11 @@ async fn held_lock_and_conflict_are_not_mistaken_for_success() {
     let guard = client.acquire("l", Wait::Try, TTL, "test").await.unwrap();
     let error = guard.session().acquire("l", Wait::Try).await.unwrap_err();
     assert_eq!(error, Error::LockUnavailable { name: "l".into() });
+    let options = client::LockOptions::default();
+    let in_session = guard.session().acquire_with(["l"], options, Wait::Try).await;
+    assert_eq!(in_session.unwrap_err(), error);
+    let alone = client.acquire_with(["l"], options, Wait::Try, TTL, "test").await;
+    assert_eq!(alone.unwrap_err(), error);
 
     let mut draft = client.draft();
     for expected in [CommitOutcome::Conflict, CommitOutcome::Committed] {
