@@ -35,6 +35,17 @@ fn history_lists_the_newest_change_first() {
     node.run(&["history", "village"]).expect(3, &["key `village` does not exist"]);
 }
 
+/// Regression: `history` escaped every value in a pipe, so that JSON did not reach `jq`.
+#[test]
+fn history_writes_a_value_without_a_line_break_to_a_pipe_unchanged() {
+    let node = Node::with_history();
+    node.put("path", r#"{"dir": "C:\\data"}"#);
+    node.put("path", "two\nlines");
+    let values = node.text(&["history", "path"]);
+    let values: Vec<_> = values.lines().filter_map(|line| line.split('\t').nth(2)).collect();
+    assert_eq!(values, [r"two\nlines", r#"{"dir": "C:\\data"}"#]);
+}
+
 /// Regression: `compact` left a gap in the archive of a backup agent, and warned only afterwards.
 #[test]
 fn compaction_that_discards_changes_of_a_reader_must_be_forced() {

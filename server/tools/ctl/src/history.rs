@@ -14,7 +14,7 @@ use crate::connect::{
 };
 use crate::events::verb;
 use crate::outcome::{Exit, Failure};
-use crate::output::{ListOutputArgs, Listing};
+use crate::output::{Escaping, ListOutputArgs, Listing};
 use crate::range::INCOMPLETE_HINT;
 use crate::table::cell;
 
@@ -67,6 +67,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     block_on(async {
         let cluster = args.connect.cluster()?;
         let mut listing = Listing::stdout(args.output.format, "changes", &HEADINGS);
+        let escaping = Escaping::for_stdout();
+        let line = |text: &mut Vec<u8>, change: &KeyChange| line(text, change, escaping);
         while let Some(changes) = pages.next(&cluster).await? {
             if !listing.write(&changes, line, |change| object(&key, change), row)? {
                 break;
@@ -84,12 +86,13 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn line(line: &mut Vec<u8>, change: &KeyChange) {
+fn line(line: &mut Vec<u8>, change: &KeyChange, escaping: Escaping) {
     line.extend_from_slice(
         format!("{}\t{}", change.revision, verb(change.revision, change.item.as_ref())).as_bytes(),
     );
     if let Some(item) = &change.item {
-        line.extend_from_slice(format!("\t{}", escaped(&item.value)).as_bytes());
+        line.push(b'\t');
+        line.extend_from_slice(&escaping.field(&item.value));
     }
 }
 
@@ -176,7 +179,7 @@ mod tests {
     fn each_change_is_escaped_to_one_line() {
         let text = |change: &KeyChange| {
             let mut bytes = Vec::new();
-            line(&mut bytes, change);
+            line(&mut bytes, change, Escaping::Terminal);
             String::from_utf8(bytes).unwrap()
         };
         assert_eq!(text(&change(9, None)), "9\tdeleted");
