@@ -1,5 +1,5 @@
-//! Generates the command list of `docs/reference/cli.md` from the clap definitions. Run the test
-//! with `HOLDFAST_REWRITE_GOLDEN=1` to update that page.
+//! Generates the command list of `docs/reference/cli.md` from the clap definitions. A command's own
+//! options are only in its help. Run the test with `HOLDFAST_REWRITE_GOLDEN=1` to update that page.
 
 use std::fs;
 use std::path::Path;
@@ -83,11 +83,7 @@ fn describe(command: &Command, shared: &[Shared], text: &mut String) {
     });
     let usage = forms.collect::<Vec<_>>().join(" or ");
     let about = command.get_about().unwrap().to_string();
-    text.extend(["- ", &usage, ": ", &about]);
-    text.push('\n');
-    for option in own {
-        text.extend(["  - ", &option_line(option), "\n"]);
-    }
+    text.extend(["- ", &usage, ": ", &about, "\n"]);
 }
 
 fn values(option: &Arg) -> Vec<String> {
