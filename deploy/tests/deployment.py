@@ -52,9 +52,9 @@ def mount_tmpfs(path: Path, options: str) -> None:
     run("mount", "-t", "tmpfs", "-o", options, "tmpfs", path)
 
 
-def documented(marker: str, language: str = "sh") -> str:
-    """The code block of the manual that contains `marker`, on whichever page it is."""
-    pages = (page.read_text() for page in sorted(ROOT.glob("docs/**/*.md")))
+def documented(marker: str, language: str = "sh", source: Path = ROOT) -> str:
+    """The code block of the manual in `source` that contains `marker`, on whichever page it is."""
+    pages = (page.read_text() for page in sorted(source.glob("docs/**/*.md")))
     blocks = (rest.split("```")[0] for page in pages for rest in page.split(f"```{language}\n")[1:])
     found = next((block for block in blocks if marker in block), None)
     if found is None:

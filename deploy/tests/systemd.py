@@ -185,8 +185,8 @@ def check_credentials(machine: Machine) -> None:
     passed("a plain or encrypted credential holds the data key through a rotation, and the node stays down without it")
 
 
-def bootstrap(machines: Sequence[Machine], package: Path) -> None:
-    """Follows the deployment page. The certificates are created on the first machine, and every machine gets all of them."""
+def bootstrap(machines: Sequence[Machine], package: Path, source: Path = ROOT) -> None:
+    """Follows the deployment page in `source`. The certificates are created on the first machine, and every machine gets all of them."""
     for machine in machines:
         machine.install(package)
     first = machines[0]
@@ -195,8 +195,8 @@ def bootstrap(machines: Sequence[Machine], package: Path) -> None:
     for machine in machines:
         if machine is not first:
             shutil.copytree(first.path("."), machine.path("."), dirs_exist_ok=True)
-        machine.run(documented("install -g holdfast -m 640 ca.crt").replace(first.address, machine.address))
-        config = textwrap.dedent(documented('listen = "10.0.0.1:7400"\n   tls_cert', "toml"))
+        machine.run(documented("install -g holdfast -m 640 ca.crt", source=source).replace(first.address, machine.address))
+        config = textwrap.dedent(documented('listen = "10.0.0.1:7400"\n   tls_cert', "toml", source))
         machine.path(CONFIG).write_text(config.replace("id = 1", f"id = {machine.number}").replace("1:7400", f"{machine.number}:7400"))
         checks = documented(f"holdfast config check --config {CONFIG}\n   holdfast doctor")
         machine.run(f"{checks}\nrunuser -u holdfast -- {checks.splitlines()[0]}")
@@ -354,7 +354,7 @@ def check(program: Path, old_program: Path) -> None:
     old_source = Path("old-source").resolve()
     old_release.export(old_release.COMMIT, old_source)
     with site.machines(3) as machines:
-        bootstrap(machines, build_package(old_program, old_source))
+        bootstrap(machines, build_package(old_program, old_source), old_source)
         check_upgrade(machines, package)
 
 
