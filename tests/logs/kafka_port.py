@@ -49,6 +49,9 @@ class Results(defaultdict[tuple[str, str], list[float]]):
         medians = {side: note_median(f"{figure}, {side}", values, unit) for side, values in sides.items()}
         return f"{figure}, holdfast ÷ Kafka", medians["holdfast"] / medians["Kafka"]
 
+    def by_name(self) -> dict[str, list[float]]:
+        return {f"{figure}, {side}": values for (figure, side), values in self.items()}
+
 
 def resident_mib(servers: Servers) -> float:
     """The resident memory of the largest node."""
@@ -77,11 +80,10 @@ def warm_up(setup: Setup, sides: list[Side], partitions: int) -> int:
     return best
 
 
-def appends(setup: Setup, sides: list[Side], partitions: int) -> Iterator[Figure]:
+def appends(setup: Setup, results: Results, sides: list[Side], partitions: int) -> Iterator[Figure]:
     for side in sides:
         side.load.call("partition", f"{side.topic}{partitions}", side.is_synced, partitions)
-    results, figure = Results(list), f"appends to {partitions} partitions"
-    shapes = [(figure, warm_up(setup, sides, partitions), APPEND_TARGETS[partitions], 0.75)]
+    shapes = [(f"appends to {partitions} partitions", warm_up(setup, sides, partitions), APPEND_TARGETS[partitions], 0.75)]
     shapes += [("appends with the default batch size", DEFAULT_BATCH_BYTES, 2, 0.5)] if partitions == 1 else []
     for figure, batch_bytes, rate_min, cpu_max in shapes:
         alternate(setup.rounds, [partial(append, setup, results, figure, (partitions, batch_bytes), side) for side in sides])
@@ -96,18 +98,17 @@ def appends(setup: Setup, sides: list[Side], partitions: int) -> Iterator[Figure
     wait_until("Kafka deletes its topics", lambda: not any(sides[1].servers.directory.glob(f"*/*{partitions}-*")))
 
 
-def reads(setup: Setup, sides: list[Side]) -> Figure:
-    results, messages = Results(list), setup.sizes.round_messages
+def reads(setup: Setup, results: Results, sides: list[Side]) -> Figure:
+    messages = setup.sizes.round_messages
 
-    def read(side: Side) -> None:
-        results["reads", side.name].append(side.load.call("read", "read", messages)["messages_per_s"])
+    def read(into: Results, side: Side) -> None:
+        into["reads", side.name].append(side.load.call("read", "read", messages)["messages_per_s"])
 
     for side in sides:
         side.load.call("create", "read", False)
         side.load.call("produce", "read", messages, BATCH_SIZES[1][0])
-    alternate(WARM_UP_PASSES, [partial(read, side) for side in sides])
-    results.clear()
-    alternate(setup.rounds, [partial(read, side) for side in sides])
+    alternate(WARM_UP_PASSES, [partial(read, Results(list), side) for side in sides])
+    alternate(setup.rounds, [partial(read, results, side) for side in sides])
     return Figure(*results.ratio("reads", "messages/s"), minimum=0.95)
 
 
@@ -128,7 +129,8 @@ def start_and_fail_over(class_path: str, warm: Kafka, results: Results, name: st
             results["pause after a kill", name].append(sending.result()["pause_s"])
 
 
-def beside_kafka(setup: Setup, class_path: str) -> Iterator[Figure]:
+def beside_kafka(setup: Setup, class_path: str, results: Results) -> Iterator[Figure]:
+    """Yields the figures that have a target, and adds every measured round to `results`."""
     contenders: dict[str, Callable[[], Servers]] = {
         "holdfast": partial(setup.cluster, 3, listeners=[Port.KAFKA]),
         "Kafka": partial(brokers.Brokers, class_path, setup.work),
@@ -140,11 +142,10 @@ def beside_kafka(setup: Setup, class_path: str) -> Iterator[Figure]:
             sides.append(Side(name, servers, stack.enter_context(brokers.loading(class_path, servers, MESSAGE_BYTES))))
         sides.append(Side("Kafka with a sync", sides[1].servers, sides[1].load, is_synced=True))
         for partitions in BATCH_SIZES:
-            yield from appends(setup, sides, partitions)
+            yield from appends(setup, results, sides, partitions)
             if partitions == 1:
-                yield reads(setup, sides[:2])
+                yield reads(setup, results, sides[:2])
         sides[1].servers.kill(*sides[1].servers.nodes)
-        results = Results(list)
         alternate(setup.rounds, [partial(start_and_fail_over, class_path, sides[0].load, results, *it) for it in contenders.items()])
     yield Figure(*results.ratio("start", "s"), maximum=0.1)
     yield Figure(*results.ratio("pause after a kill", "s"), maximum=0.25)

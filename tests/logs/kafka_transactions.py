@@ -39,13 +39,13 @@ class Side:
         results[f"servers' CPU time of {figure}", self.name].append(cpu_ms * MESSAGES / sum(report["messages"].values()))
         self.committed |= report["messages"]
 
-    def warm_up(self, pass_ms: int) -> None:
-        """Prints the rate of each pass, which shows whether the warm-up was long enough."""
-        results = Results(list)
+    def warm_up(self, results: Results, pass_ms: int) -> None:
+        """Records and prints the rate of each pass, which shows whether the warm-up was long enough."""
+        figures = {producers: f"warm-up of {name}" for name, producers in PRODUCERS.items()}
         for producers in WARM_UP[self.name]:
-            self.transact(results, str(producers), pass_ms, producers)
-        for name, producers in PRODUCERS.items():
-            print(f"  warm-up of {name}, {self.name}:", *map(number, results[str(producers), self.name]), "transactions/s", flush=True)
+            self.transact(results, figures[producers], pass_ms, producers)
+        for figure in figures.values():
+            print(f"  {figure}, {self.name}:", *map(number, results[figure, self.name]), "transactions/s", flush=True)
 
     def verify(self) -> None:
         read = self.load.call("committed", TOPIC, PARTITIONS)
@@ -53,7 +53,8 @@ class Side:
         note(f"read with read_committed, {self.name}", sum(read.values()), "messages")
 
 
-def beside_kafka(setup: Setup, class_path: str, kafka_settings: Mapping[str, str]) -> Iterator[Figure]:
+def beside_kafka(setup: Setup, class_path: str, kafka_settings: Mapping[str, str], results: Results) -> Iterator[Figure]:
+    """Yields the figures that have a target, and adds every round and every pass of the warm-up to `results`."""
     length_ms = setup.sizes.transactions_ms
     contenders: dict[str, Callable[[], Servers]] = {
         "holdfast": partial(setup.cluster, 3, listeners=[Port.KAFKA]),
@@ -66,9 +67,9 @@ def beside_kafka(setup: Setup, class_path: str, kafka_settings: Mapping[str, str
             sides.append(Side(name, servers, stack.enter_context(brokers.loading(class_path, servers, MESSAGE_BYTES))))
         for side in sides:
             side.load.call("partition", TOPIC, False, PARTITIONS)
-            side.warm_up(setup.sizes.transactions_warm_up_ms)
+            side.warm_up(results, setup.sizes.transactions_warm_up_ms)
         for name, producers in PRODUCERS.items():
-            results, figure = Results(list), f"transactions of {name}"
+            figure = f"transactions of {name}"
             alternate(setup.rounds, [partial(side.transact, results, figure, length_ms, producers) for side in sides])
             yield Figure(*results.ratio(figure, "transactions/s"), minimum=2)
             note(*results.ratio(f"servers' CPU time of {figure}", "ms per transaction"))
