@@ -60,8 +60,13 @@ def resident_mib(servers: Servers) -> float:
 
 def append(setup: Setup, results: Results, figure: str, shape: tuple[int, int], side: Side) -> None:
     """One round with a number of partitions and a batch size."""
-    # With a sync, Kafka needs minutes for a full round of small batches.
-    (partitions, batch_bytes), messages = shape, setup.sizes.round_messages // (50 if side.is_synced else 1) + 1
+    (partitions, batch_bytes), messages = shape, setup.sizes.round_messages + 1
+    if side.is_synced and partitions == 1 and batch_bytes != DEFAULT_BATCH_BYTES:
+        # The largest batches need the fewest syncs.
+        batch_bytes = max(BATCH_SIZES[1])
+    elif side.is_synced:
+        # With a sync, Kafka needs minutes for a full round of small batches.
+        messages = setup.sizes.round_messages // 50 + 1
     before = cpu_seconds(side.servers.processes.values())
     results[figure, side.name].append(
         side.load.call("spread", f"{side.topic}{partitions}", messages, batch_bytes, partitions)["messages_per_s"]
