@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 BENCH = "holdfast-bench"
+CHECK_LOGS = "scripts/check-logs"
 # The conditions of `holdfast-bench degraded`, with their labels.
 FAILOVERS = {"leader-crash": "The leader crashes", "leader-hang": "The leader hangs"}
 LASTING_FAULTS = {
@@ -63,6 +64,14 @@ WAL = Command(
     350,
 )
 KAFKA = Command("kafka", "tests/figures/kafka.py --rounds 5", 300)
+KAFKA_CLIENT = Command("kafka-client", f"{CHECK_LOGS} kafka-port --round-messages 500000", 540, is_judged=True)
+# Kafka's rate rises for minutes, and its default retry interval of 20 ms would delay every transaction.
+KAFKA_TRANSACTIONS = Command(
+    "kafka-transactions",
+    f"{CHECK_LOGS} kafka-transactions --transactions-warm-up-ms 25000 --kafka-setting add.partitions.to.txn.retry.backoff.ms=1",
+    460,
+    is_judged=True,
+)
 LIBRARIES = Command(
     "libraries", f"{COMPARE} --rounds 5 --api native,etcd --rivals etcd --library --etcd-client etcd-load --work {WORK}", 300
 )
@@ -94,6 +103,8 @@ RESTARTS = {1_000_000: restart(1_000_000, 30), 10_000_000: restart(10_000_000, 1
 COMMANDS = {
     "write-ahead-log": [WAL],
     "logs": [KAFKA],
+    "kafka-client": [KAFKA_CLIENT],
+    "kafka-transactions": [KAFKA_TRANSACTIONS],
     "keys-and-locks": [LIBRARIES, RAW],
     "failures": DEGRADED,
     "kubernetes": KUBERNETES,

@@ -3,7 +3,7 @@
 from collections import Counter
 from pathlib import Path
 
-from figures import blocks, wal
+from figures import blocks, kafka_client, wal
 from figures.commands import COMMANDS
 from figures.markdown import BLOCK, paragraphs, replace_blocks, shell
 from figures.results import Results, Unusable
@@ -13,6 +13,8 @@ README = "README.md"
 SECTIONS = {
     "write-ahead-log": wal.block,
     "logs": blocks.logs,
+    "kafka-client": kafka_client.block,
+    "kafka-transactions": kafka_client.transactions,
     "keys-and-locks": blocks.keys_and_locks,
     "failures": blocks.failures,
     "kubernetes": blocks.kubernetes,

@@ -88,6 +88,8 @@ def fault_injection(_directory: Path) -> None:
 NEEDS: dict[str, list[Callable[[Path], None]]] = {
     "write-ahead-log": [wal],
     "logs": [holdfast, kafka],
+    "kafka-client": [holdfast, kafka],
+    "kafka-transactions": [holdfast, kafka],
     "keys-and-locks": [holdfast, etcd, zookeeper],
     "failures": [fault_injection, holdfast, etcd, zookeeper],
     "kubernetes": [holdfast, etcd],

@@ -13,7 +13,7 @@ from typing import Any
 
 from harness.processes import ROOT
 
-from figures.commands import BENCH, Command
+from figures.commands import BENCH, CHECK_LOGS, Command
 
 # A run that takes this many times its expected duration has hung.
 TIMEOUT_FACTOR = 3
@@ -83,6 +83,8 @@ class Results:
         words, directory = shlex.split(command.line), self.directory
         if words[0] == BENCH:
             words.append("--json")
+        elif words[0] == CHECK_LOGS:
+            words = [sys.executable, str(ROOT / CHECK_LOGS), *words[1:], "--json", f"--bin={directory / 'bin'}", f"--data={directory}"]
         elif words[0].endswith(".py"):
             words[:1] = [sys.executable, str(ROOT / words[0])]
         elif words[0] == "cargo":

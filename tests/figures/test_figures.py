@@ -7,16 +7,35 @@ import shlex
 import sys
 import tempfile
 import unittest
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, redirect_stderr, redirect_stdout
 from pathlib import Path
-from typing import Any
-from unittest.mock import Mock, patch
+from typing import Any, TextIO
+from unittest.mock import MagicMock, Mock, patch
 from xml.etree import ElementTree
 
 from harness.processes import ROOT
+from harness.servers import Servers
+from logs import brokers, kafka_port, kafka_transactions
+from logs.setup import Setup
 
-from figures import blocks, charts, documents, programs, wal
+from figures import blocks, charts, documents, kafka_client, programs, wal
 from figures.charts import Bar
-from figures.commands import COMMANDS, DEGRADED, KAFKA, KUBERNETES, LIBRARIES, RAW, RESTARTS, SCALE, WAL, Command, schedule
+from figures.commands import (
+    COMMANDS,
+    DEGRADED,
+    KAFKA,
+    KAFKA_CLIENT,
+    KAFKA_TRANSACTIONS,
+    KUBERNETES,
+    LIBRARIES,
+    RAW,
+    RESTARTS,
+    SCALE,
+    WAL,
+    Command,
+    schedule,
+)
 from figures.documents import PAGE, README
 from figures.markdown import BLOCK, listed, number, ranged, replace_blocks, shell
 from figures.results import Results, Unusable
@@ -109,6 +128,75 @@ class Script(WithResults):
         self.assertTrue(self.results.has(KAFKA, 1))
 
 
+class KafkaClient(WithResults):
+    """Runs the real commands and scenarios with mocks as servers and as the Java client. Both systems are equally fast."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        with patch("sys.path", list(sys.path)):
+            self.script = runpy.run_path(str(ROOT / "scripts/check-logs"))
+        (self.results.directory / "bin").mkdir()
+        (self.results.directory / "bin/holdfast").touch()
+        self.answers: dict[object, object] = {"committed": {"0": 10}}
+        self.calls: list[tuple[object, ...]] = []
+        servers = MagicMock(directory=self.results.directory, **{"port.return_value": 0})
+        self.brokers = self.enterContext(patch.object(brokers, "Brokers"))
+        self.enterContext(patch.object(Setup, "cluster"))
+        self.enterContext(patch.multiple(brokers, download=str, started=lambda _: nullcontext(servers), loading=self.loading))
+        cpu_seconds = Mock(side_effect=range(10_000))
+        self.enterContext(patch.multiple(kafka_port, cpu_seconds=cpu_seconds, resident_mib=lambda _: 1, KILL_AFTER_S=0))
+        self.enterContext(patch.object(kafka_transactions, "cpu_seconds", cpu_seconds))
+        for name in ("os.sync", "signal.signal"):
+            self.enterContext(patch(name))
+        self.enterContext(patch.dict(os.environ))
+        self.enterContext(patch("figures.results.execute", self.execute))
+
+    @contextmanager
+    def loading(self, _class_path: str, _servers: Servers, _message_bytes: int) -> Iterator[Mock]:
+        def call(*words: object) -> object:
+            self.calls.append(words)
+            report = {"messages_per_s": 7, "transactions_per_s": 5, "messages": {"0": 10}, "pause_s": 1, "port": 1}
+            return self.answers.get(words[0], report)
+
+        yield Mock(call=call)
+
+    def execute(self, words: list[str], _timeout_s: float, stdout: TextIO, stderr: TextIO, **_: object) -> int:
+        with patch("sys.argv", words[1:]), redirect_stdout(stdout), redirect_stderr(stderr):
+            code: int = self.script["main"]()
+        stdout.flush()
+        return code
+
+    def test_every_row_has_its_rounds_although_holdfast_misses_the_targets(self) -> None:
+        for command in (KAFKA_CLIENT, KAFKA_TRANSACTIONS):
+            self.assertTrue(self.results.measure(command, 1, {}))
+            self.assertIn("FAILED", self.results.log(command, 1).read_text())
+        expected = {figure: [5, 5, 5 if "appends" in figure else 0] for figure in kafka_client.ROWS | kafka_client.TRANSACTION_ROWS}
+        counts = {figure: [len(side) for side in kafka_client.rounds(self.results, figure)] for figure in expected}
+        self.assertEqual(counts, expected | {"memory of a node": [1, 1, 0]})
+        self.assertIn("Kafka reached 5, 5 and 5 transactions/s", kafka_client.transactions(self.results))
+
+    def test_scenario_that_loses_messages_has_no_result(self) -> None:
+        self.answers["committed"] = {"0": 9}
+        self.assertFalse(self.results.measure(KAFKA_TRANSACTIONS, 1, {}))
+        self.assertIn("a consumer read", self.results.log(KAFKA_TRANSACTIONS, 1).read_text())
+
+    def test_kafka_gets_five_minutes_of_warm_up_and_a_short_retry_interval(self) -> None:
+        self.results.measure(KAFKA_TRANSACTIONS, 1, {})
+        self.assertEqual(self.brokers.call_args.args[2], {"add.partitions.to.txn.retry.backoff.ms": "1"})
+        passes = [words for words in self.calls if words[:3] == ("transact", "transactions", 25_000)]
+        self.assertEqual(len(passes), 12 + 2)
+
+    def test_kafka_with_a_sync_gets_a_full_round_of_the_largest_batches(self) -> None:
+        self.results.measure(KAFKA_CLIENT, 1, {})
+        rounds = {words[2:4] for words in self.calls if words[:2] == ("spread", "synced1")}
+        self.assertEqual(rounds, {(500_001, 1_000_000), (10_001, 16 << 10)})
+
+    def test_scenario_without_recorded_rounds_refuses_json(self) -> None:
+        with self.assertRaisesRegex(SystemExit, "2"):
+            self.results.measure(dataclasses.replace(KAFKA_CLIENT, line="scripts/check-logs idle"), 1, {})
+        self.assertIn("--json supports only", self.results.log(KAFKA_CLIENT, 1).read_text())
+
+
 def samples(*rates: float, errors: int = 0) -> dict[str, Any]:
     return {"errors": errors, "rounds": [{"ops_per_s": rate, "p99_us": 2500 if rate else None} for rate in rates]}
 
@@ -164,6 +252,13 @@ class Publishing(WithResults):
         self.store(KAFKA, {"appends, Rust": [9, 7, 8], "appends, Kafka without a sync": [6], "appends, Kafka with a sync": [3]})
         self.assertIn("| Appends/s | 8 [7–9] | 6 | 3 |", self.publish())
         self.assertRegex(blocks.logs_headline(self.results), "stored 8 durable .* 6 without .* 3 with")
+
+    def test_kafka_client_has_medians_and_ranges_in_the_columns_of_their_systems(self) -> None:
+        self.store(KAFKA_CLIENT, {"reads, holdfast": [1, 3, 2], "reads, Kafka": [9, 8, 4], "start, Kafka with a sync": [6]})
+        self.store(KAFKA_TRANSACTIONS, {"transactions of one producer, Kafka": [5], "warm-up of eight producers, Kafka": [1, 2, 3, 4]})
+        page = self.publish()
+        for text in ["| Reads/s | 2 [1–3] | 8 [4–9] | – |", "in s | – | – | 6 |", "of one producer | – | 5 |\n", "reached 2, 3 and 4 "]:
+            self.assertIn(text, page)
 
     def test_libraries_and_raw_connections_have_their_own_rows(self) -> None:
         for command, row in {LIBRARIES: samples(1234, 987, 1560), RAW: samples(0, errors=7)}.items():
