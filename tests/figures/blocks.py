@@ -85,14 +85,6 @@ def logs(results: Results) -> str:
     return table(["One log with three replicas", "holdfast", "Kafka without a sync", "Kafka with a sync"], rows)
 
 
-def logs_headline(results: Results) -> str:
-    holdfast, unsynced, synced = (middle(log_rounds(results, name)) for name in LOG_ROWS["Appends/s"])
-    return (
-        f"A [log with three replicas](docs/benchmarks.md#logs) stored {holdfast} durable messages/s; "
-        f"Kafka stored {unsynced} without syncing to disk, and {synced} with a sync."
-    )
-
-
 def compared(results: Results, client: Bar, work: str) -> list[Any]:
     command, name = CLIENTS[client]
     return [row for report in results.reports(command) for row in report["rows"] if (row["name"], row["work"]) == (name, work)]

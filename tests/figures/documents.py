@@ -3,7 +3,7 @@
 from collections import Counter
 from pathlib import Path
 
-from figures import blocks, kafka_client, wal
+from figures import blocks, kafka_client, log_headline, wal
 from figures.commands import COMMANDS
 from figures.markdown import BLOCK, paragraphs, replace_blocks, shell
 from figures.results import Results, Unusable
@@ -20,7 +20,7 @@ SECTIONS = {
     "kubernetes": blocks.kubernetes,
     "scale": blocks.scale,
 }
-HEADLINES = {"logs": blocks.logs_headline, "degraded": blocks.failures_headline, "kubernetes": blocks.kubernetes_headline}
+HEADLINES = {"logs": log_headline.block, "degraded": blocks.failures_headline, "kubernetes": blocks.kubernetes_headline}
 
 
 def commands(results: Results, section: str) -> str:

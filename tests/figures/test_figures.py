@@ -19,7 +19,7 @@ from harness.servers import Servers
 from logs import brokers, kafka_port, kafka_transactions
 from logs.setup import Setup
 
-from figures import blocks, charts, documents, kafka_client, programs, wal
+from figures import blocks, charts, documents, kafka_client, log_headline, programs, wal
 from figures.charts import Bar
 from figures.commands import (
     COMMANDS,
@@ -251,7 +251,46 @@ class Publishing(WithResults):
     def test_headline_has_the_medians_of_the_log_table(self) -> None:
         self.store(KAFKA, {"appends, Rust": [9, 7, 8], "appends, Kafka without a sync": [6], "appends, Kafka with a sync": [3]})
         self.assertIn("| Appends/s | 8 [7–9] | 6 | 3 |", self.publish())
-        self.assertRegex(blocks.logs_headline(self.results), "stored 8 durable .* 6 without .* 3 with")
+        self.assertRegex(log_headline.block(self.results), "stored 8 durable .* 6 without .* 3 with")
+
+    def test_headline_leads_with_kafkas_client(self) -> None:
+        rates = {"appends with the default batch size": ([6, 4, 5], [2], [1]), "appends to 1 partitions": ([9], [8], [7])}
+        self.store(
+            KAFKA_CLIENT, {f"{name}, {side}": it for name, row in rates.items() for side, it in zip(kafka_client.SIDES, row, strict=True)}
+        )
+        self.publish()
+        expected = r"Java client.*\n.*\n\| Producer's defaults \| 5 \| 2 \| 1 \|\n.*batch size \| 9 \| 8 \| 7 \|\n\n.*Rust client.*\n<!--"
+        self.assertRegex((self.root / README).read_text(), expected)
+
+    def test_headline_names_a_row_unless_holdfast_wins_it_beyond_the_noise(self) -> None:
+        ahead, noise = "Kafka was ahead in ", "The two systems were within the noise of each other in "
+        start = "time from the start to the first acknowledged message"
+        cases = [
+            ("reads", [5, 6], [3, 4], ""),
+            ("reads", [3], [4], f"{ahead}reads/s (4 against 3)."),
+            ("reads", [1, 3, 9], [4], f"{ahead}reads/s (4 against 3)."),
+            ("reads", [3, 5, 6], [4], f"{noise}reads/s."),
+            ("reads", [102], [101], f"{noise}reads/s."),
+            ("reads", [101], [102], f"{noise}reads/s."),
+            ("reads", [], [4], ""),
+            ("reads", [4], [], ""),
+            ("start", [3], [4], ""),
+            ("start", [4], [3], f"{ahead}{start} (3 s against 4 s)."),
+        ]
+        for figure, holdfast, kafka, expected in cases:
+            with self.subTest(figure=figure, holdfast=holdfast, kafka=kafka):
+                self.store(KAFKA_CLIENT, {f"{figure}, holdfast": holdfast, f"{figure}, Kafka": kafka})
+                self.assertEqual(log_headline.not_won(self.results), expected)
+
+    def test_headline_names_the_losses_of_every_table_against_kafkas_best_column(self) -> None:
+        self.store(KAFKA, {"tail p99, holdfast": [2], "tail p99, Kafka without a sync": [3], "tail p99, Kafka with a sync": [1]})
+        self.store(KAFKA_TRANSACTIONS, {"transactions of one producer, holdfast": [5], "transactions of one producer, Kafka": [6]})
+        expected = "ahead in transactions/s of one producer (6 against 5) and p99 latency to a reader (1 ms against 2 ms)."
+        self.assertIn(expected, log_headline.block(self.results))
+
+    def test_every_row_is_either_a_rate_or_a_cost_with_a_unit(self) -> None:
+        for label, _ in log_headline.rows(self.results):
+            self.assertNotEqual("/s" in label, ", in " in label, label)
 
     def test_kafka_client_has_medians_and_ranges_in_the_columns_of_their_systems(self) -> None:
         self.store(KAFKA_CLIENT, {"reads, holdfast": [1, 3, 2], "reads, Kafka": [9, 8, 4], "start, Kafka with a sync": [6]})
