@@ -2,12 +2,13 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import groupby
 from typing import Any
 
 from figures import charts
 from figures.charts import Bar
 from figures.commands import DEGRADED, FAILOVERS, KAFKA, KUBERNETES, LASTING_FAULTS, LIBRARIES, RAW, RESTARTS, SCALE
-from figures.markdown import MISSING, listed, middle, number, paragraphs, ranged, table
+from figures.markdown import listed, middle, number, paragraphs, ranged, table
 from figures.results import Results
 
 SYSTEMS = {"holdfast": "holdfast", "etcd": "etcd", "zookeeper": "ZooKeeper"}
@@ -157,36 +158,42 @@ def kubernetes_runs(results: Results) -> list[tuple[str, Any]]:
     return sorted(((system["system"], run) for system in systems for run in system["runs"]), key=lambda pair: pair[1]["nodes"])
 
 
+def kubernetes_sizes(results: Results, name: str) -> dict[int, list[Any]]:
+    """The runs of a system, by ascending size."""
+    runs = (run for system, run in kubernetes_runs(results) if system == name)
+    return {nodes: list(group) for nodes, group in groupby(runs, key=lambda run: run["nodes"])}
+
+
 def kubernetes(results: Results) -> str:
     rows = (
         [
             title,
-            f"{run['nodes']:,}",
-            number(run["writes_per_s"]),
+            f"{nodes:,}",
+            ranged([run["writes_per_s"] for run in runs]),
             # A run that ends before its first sample reports a latency of 0.
-            *(number(run[name] / 1e3) if run[name] else MISSING for name in ("write_p99_us", "event_p99_us", "progress_p99_us")),
-            "Met" if run["holds"] else "Missed",
+            *(ranged([run[name] / 1e3 for run in runs if run[name]]) for name in ("write_p99_us", "event_p99_us", "progress_p99_us")),
+            f"Met in {sum(run['holds'] for run in runs)} of {len(runs)} runs",
         ]
-        for name, title in SYSTEMS.items()
-        for system, run in kubernetes_runs(results)
-        if system == name
+        for system, title in SYSTEMS.items()
+        for nodes, runs in kubernetes_sizes(results, system).items()
     )
     return table(["System", "Kubernetes nodes", "Writes/s", "Write p99 in ms", "Event p99 in ms", "List wait p99 in ms", "SLOs"], rows)
 
 
 def kubernetes_headline(results: Results) -> str:
-    """Names the size that each system missed too, because the sizes are too far apart to show its limit."""
+    """Judges each size by the majority of its runs. It names the missed sizes too, because the sizes are too far apart to show a limit."""
 
     def outcome(name: str, objectives: str) -> str:
-        runs = [run for system, run in kubernetes_runs(results) if system == name]
-        met = max((run["nodes"] for run in runs if run["holds"]), default=0)
-        missed = min((run["nodes"] for run in runs if run["nodes"] > met), default=0)
+        holds = {nodes: 2 * sum(run["holds"] for run in runs) > len(runs) for nodes, runs in kubernetes_sizes(results, name).items()}
+        met = max((nodes for nodes in holds if holds[nodes]), default=0)
+        smaller, larger = [nodes for nodes in holds if nodes < met and not holds[nodes]], [nodes for nodes in holds if nodes > met]
+        missed = " or ".join(f"{nodes:,}" for nodes in [*smaller, *larger[:1]])
         if met:
-            return f"{name} met {objectives} with {met:,} nodes" + (f" but not with {missed:,}" if missed else "")
-        return f"{name} missed {objectives} with {missed:,} nodes" if missed else f"{name} was not measured"
+            return f"{name} met {objectives} with {met:,} nodes" + (f" but not with {missed}" if missed else "")
+        return f"{name} missed {objectives} with {missed} nodes" if missed else f"{name} was not measured"
 
     load = "[simulated Kubernetes load](docs/benchmarks.md#kubernetes)"
-    return f"Under a {load}, {outcome('holdfast', 'the latency objectives')}, and {outcome('etcd', 'them')}."
+    return f"In the majority of runs with a {load}, {outcome('holdfast', 'the latency objectives')}, and {outcome('etcd', 'them')}."
 
 
 def point_label(axis: str, at: int) -> str:
@@ -238,5 +245,10 @@ def warnings(results: Results) -> list[str]:
     wrong = (
         f"{system} with {run['nodes']} Kubernetes nodes: {error}" for system, run in kubernetes_runs(results) for error in run["errors"]
     )
+    uncompacted = (
+        f"{system} with {run['nodes']} Kubernetes nodes met the SLOs in a run that ended before its compaction"
+        for system, run in kubernetes_runs(results)
+        if run["holds"] and not run["compactions"]
+    )
     skipped = (note for report in results.reports(LIBRARIES, RAW) for note in report["notes"] if " is skipped: " in note)
-    return [*incomplete, *wrong, *skipped]
+    return [*incomplete, *wrong, *uncompacted, *skipped]

@@ -43,8 +43,9 @@ def degraded(name: str, flags: str, conditions: Iterable[str], seconds: int) -> 
 
 
 def kubernetes(system: str, nodes: int, seconds: int) -> Command:
-    line = f"{BENCH} kubernetes --seconds 60 --systems {system} --nodes-simulated {nodes}"
-    return Command(f"kubernetes-{system}-{nodes}", line, seconds, is_judged=True)
+    # The lists begin after 10, 20 and 30 s, and the compaction after 35 s. A shorter run would leave the compaction too little time.
+    line = f"{BENCH} kubernetes --seconds 40 --systems {system} --nodes-simulated {nodes}"
+    return Command(f"kubernetes-{system}-{nodes}", line, seconds, runs=3, is_judged=True)
 
 
 def scale(name: str, flags: str, seconds: int) -> Command:
@@ -83,12 +84,11 @@ DEGRADED = [
     degraded("lasting-faults", "--jobs 6 --backends uring", LASTING_FAULTS, 110),
 ]
 KUBERNETES = [
-    kubernetes("holdfast", 5_000, 65),
-    kubernetes("etcd", 5_000, 70),
-    kubernetes("holdfast", 20_000, 70),
-    kubernetes("etcd", 20_000, 75),
-    kubernetes("holdfast", 50_000, 80),
-    kubernetes("etcd", 2_500, 65),
+    kubernetes("holdfast", 5_000, 45),
+    kubernetes("etcd", 5_000, 50),
+    kubernetes("holdfast", 20_000, 50),
+    kubernetes("etcd", 20_000, 55),
+    kubernetes("holdfast", 50_000, 60),
 ]
 # No point repeats the workload of another point, or of the comparison with etcd and ZooKeeper.
 SCALE = {

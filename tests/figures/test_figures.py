@@ -104,6 +104,10 @@ class StoredResults(WithResults):
         runs = schedule([Command("a", "", 0, runs=2), Command("b", "", 0, runs=2), Command("c", "", 0)])
         self.assertEqual([f"{command.name}{run}" for command, run in runs], ["a1", "b1", "c1", "a2", "b2"])
 
+    def test_every_kubernetes_size_has_three_runs_that_alternate_between_the_systems(self) -> None:
+        self.assertEqual([command for command, _ in schedule(COMMANDS["kubernetes"])], KUBERNETES * 3)
+        self.assertEqual([command.name.split("-")[1] for command in KUBERNETES[:4]], ["holdfast", "etcd"] * 2)
+
 
 class Script(WithResults):
     def setUp(self) -> None:
@@ -199,6 +203,12 @@ class KafkaClient(WithResults):
 
 def samples(*rates: float, errors: int = 0) -> dict[str, Any]:
     return {"errors": errors, "rounds": [{"ops_per_s": rate, "p99_us": 2500 if rate else None} for rate in rates]}
+
+
+def simulated(system: str, nodes: int, holds: bool, **changes: int) -> object:
+    """The report of one run of `holdfast-bench kubernetes`."""
+    figures = {"writes_per_s": 5, "write_p99_us": 1000, "event_p99_us": 2000, "progress_p99_us": 3000, "compactions": 1}
+    return {"systems": [{"system": system, "runs": [{"nodes": nodes, "holds": holds, "errors": [], **figures, **changes}]}]}
 
 
 class Publishing(WithResults):
@@ -315,17 +325,32 @@ class Publishing(WithResults):
         self.assertIn("| The leader crashes | 0.2 [0.1–0.3] | – | – |", self.publish())
         self.assertEqual(blocks.warnings(self.results), ["leader-crash on holdfast lacks a round: no leader"])
 
-    def test_kubernetes_headline_names_the_missed_sizes(self) -> None:
-        def system(name: str, holds: dict[int, bool]) -> object:
-            return {"system": name, "runs": [{"nodes": nodes, "holds": is_met} for nodes, is_met in holds.items()]}
+    def test_kubernetes_headline_judges_by_the_majority_and_names_the_missed_sizes(self) -> None:
+        holds = {
+            "holdfast": {1: [False, False, True], 2: [False, True, True], 3: [True, False, False], 4: [False] * 3},
+            "etcd": {2: [False] * 3, 1: [True, False]},
+        }
+        runs = (simulated(name, nodes, is_met) for name, sizes in holds.items() for nodes, all_met in sizes.items() for is_met in all_met)
+        self.store(KUBERNETES[0], *runs)
+        expected = "holdfast met .* 2 nodes but not with 1 or 3, and etcd missed them with 1 nodes"
+        self.assertRegex(blocks.kubernetes_headline(self.results), expected)
 
-        self.store(KUBERNETES[0], {"systems": [system("holdfast", {1: False, 2: True, 3: False}), system("etcd", {2: False, 1: False})]})
-        self.assertRegex(blocks.kubernetes_headline(self.results), "holdfast met .* 2 nodes but not with 3, and etcd missed them with 1 ")
+    def test_kubernetes_row_has_the_medians_of_its_runs(self) -> None:
+        self.store(KUBERNETES[1], *(simulated("etcd", 9, p99 < 100, write_p99_us=p99 * 1000) for p99 in (210, 10, 12)))
+        self.store(KUBERNETES[3], simulated("etcd", 20, False))
+        self.assertIn("| etcd | 9 | 5 | 12 [10–210] | 2 | 3 | Met in 2 of 3 runs |\n| etcd | 20 |", self.publish())
 
     def test_kubernetes_latency_without_samples_is_not_shown_as_zero(self) -> None:
-        run = {"nodes": 9, "holds": False, "writes_per_s": 5, "write_p99_us": 6_000_000, "event_p99_us": 0, "progress_p99_us": 3_000_000}
-        self.store(KUBERNETES[0], {"systems": [{"system": "etcd", "runs": [run]}]})
-        self.assertIn("| etcd | 9 | 5 | 6,000 | – | 3,000 | Missed |", self.publish())
+        self.store(KUBERNETES[1], simulated("etcd", 9, False, event_p99_us=0), simulated("etcd", 9, False, event_p99_us=0, write_p99_us=0))
+        self.assertIn("| etcd | 9 | 5 | 1 | – | 3 | Met in 0 of 2 runs |", self.publish())
+
+    def test_kubernetes_run_that_passes_without_a_compaction_is_a_warning(self) -> None:
+        self.store(
+            KUBERNETES[1], simulated("etcd", 1, True), simulated("etcd", 2, True, compactions=0), simulated("etcd", 3, False, compactions=0)
+        )
+        self.assertEqual(
+            blocks.warnings(self.results), ["etcd with 2 Kubernetes nodes met the SLOs in a run that ended before its compaction"]
+        )
 
     def test_runs_of_a_scale_command_are_the_rounds_of_its_points(self) -> None:
         self.store(SCALE["value-bytes"], *({"rows": [{"at": 4096, "work": "put:30x33", **samples(rate)}]} for rate in (30, 0, 20)))
