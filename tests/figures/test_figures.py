@@ -120,6 +120,11 @@ class Script(WithResults):
         self.enterContext(patch.object(programs, "prepare", side_effect=AssertionError("nothing may be built")))
         self.enterContext(patch.object(documents, "publish", side_effect=AssertionError("nothing may be published")))
 
+    def test_help_and_guide_state_the_expected_duration(self) -> None:
+        minutes = sum(command.runs * command.seconds for commands in COMMANDS.values() for command in commands) / 60
+        for text in (self.script["__doc__"], (ROOT / "docs/benchmarking.md").read_text()):
+            self.assertIn(f"about {5 * round(minutes / 5)} minutes", text)
+
     def test_incomplete_results_are_not_published(self) -> None:
         with self.assertRaisesRegex(Unusable, "libraries, raw, .* lack results"):
             self.script["publish"](self.results, allow_missing=False)
