@@ -38,6 +38,15 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "After it expires, clients and peers cannot connect. Renew the certificate; the node reloads it without a restart. `holdfast doctor` on the node names the file."
 
+      # Fires in the last 90 days, or in the last fifth of a shorter lifetime.
+      - alert: HoldfastCaEnds
+        expr: holdfast_ca_end_time_seconds - time() and holdfast_ca_renewal_time_seconds < time()
+        labels:
+          severity: warning
+        annotations:
+          summary: "A CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "After it expires, most clients reject the node. See `Rotate the CA` in docs/operations/tls.md. `holdfast doctor` on the node names the file."
+
       - alert: HoldfastCertificateRevoked
         expr: holdfast_certificate_revoked == 1
         labels:

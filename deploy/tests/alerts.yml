@@ -119,6 +119,22 @@ tests:
         eval_time: 55m
         exp_samples: []
 
+  - name: a CA becomes due, and is rotated
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_ca_end_time_seconds{job="holdfast",instance="a"}', values: 7776090x2 99000000}
+      - {series: 'holdfast_ca_renewal_time_seconds{job="holdfast",instance="a"}', values: 90x2 91224000}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastCaEnds",alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastCaEnds",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{instance="a",job="holdfast",severity="warning"}', value: 1}]
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="HoldfastCaEnds",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
   - name: a node's certificate is revoked and replaced
     interval: 1m
     input_series:

@@ -98,12 +98,15 @@ impl Credentials {
         self.0.material().path.clone()
     }
 
-    /// Returns the CA certificates that have signed the last one of [`Credentials::in_use`], each
-    /// with the CA file and its position there. A CA that was renewed with its key may have several.
-    pub fn anchors(&self) -> Vec<(&Path, usize, CertificateDer<'static>)> {
-        let anchors = self.0.material().anchors.clone().into_iter();
-        let file = self.0.sources.ca.as_deref();
-        anchors.filter_map(|(position, ca)| Some((file?, position, ca))).collect()
+    /// Returns the path of the CA file, if there is one.
+    pub fn ca_file(&self) -> Option<&Path> {
+        self.0.sources.ca.as_deref()
+    }
+
+    /// Returns the CAs of the CA file above [`Credentials::in_use`], up to a root. Each has one
+    /// certificate, or several if it was renewed with its key, with their positions in the file.
+    pub fn authorities(&self) -> Vec<Vec<(usize, CertificateDer<'static>)>> {
+        self.0.material().authorities.clone()
     }
 
     /// Reloads the certificate, key, CA and revocation files if they have changed, checking at most

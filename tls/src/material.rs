@@ -15,7 +15,7 @@ use crate::crl::Link;
 use crate::files::{Bundle, FileError, IdentityFiles, Problem, file_error, private_key};
 use crate::problem::describe;
 use crate::revocations::Revocations;
-use crate::trust::{Trust, check_key};
+use crate::trust::{Authority, Trust, check_key};
 use crate::verifier::{ClientAuth, ClientVerifier, ServerVerifier};
 use crate::verify::{Chain, Role};
 use crate::view::{Position, View};
@@ -63,8 +63,8 @@ pub(crate) struct Material {
     pub(crate) links: Vec<Link>,
     /// The leaf certificate, followed by the intermediate certificates needed to verify it.
     pub(crate) path: Vec<CertificateDer<'static>>,
-    /// The certificates of the CA file that have signed the end of `path`, with their positions.
-    pub(crate) anchors: Vec<(usize, CertificateDer<'static>)>,
+    /// The CAs of the CA file above the end of `path`.
+    pub(crate) authorities: Vec<Authority>,
     pub(crate) problems: Vec<Problem>,
     /// The lazily built client configurations, indexed by [`Remote`].
     clients: [OnceLock<Arc<ClientConfig>>; 3],
@@ -110,7 +110,7 @@ impl Sources {
                 links = trust.links(&key.cert, UnixTime::now()).unwrap_or_default();
             }
         }
-        let anchors = path.last().map_or_default(|last| trust.issuers_of(last));
+        let authorities = path.last().map_or_default(|last| trust.authorities_of(last));
         let (clients, servers) = Default::default();
         let (trust, revocations) = (Arc::new(trust), self.revocations.clone());
         Ok(Material {
@@ -119,7 +119,7 @@ impl Sources {
             revocations,
             links,
             path,
-            anchors,
+            authorities,
             problems,
             clients,
             servers,

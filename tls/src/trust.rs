@@ -19,11 +19,15 @@ use crate::der::Fields;
 use crate::problem::{Defect, RSA_BITS};
 use crate::provider;
 use crate::signature::is_issued_by;
+use crate::signature::is_issued_by;
 use crate::view::{Position, View};
 
 const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
+
+/// The certificates of one CA, each with its position in the CA file.
+pub(crate) type Authority = Vec<(usize, CertificateDer<'static>)>;
 
 /// The certificates of a CA file. Each is trusted as a leaf, and as an issuer unless it has CA:FALSE.
 #[derive(Debug)]
@@ -78,14 +82,24 @@ impl Trust {
         self.roots.subjects()
     }
 
-    /// The certificates that have signed `certificate`, each with its position in the CA file.
-    pub(crate) fn issuers_of(
-        &self,
-        certificate: &CertificateDer<'_>,
-    ) -> Vec<(usize, CertificateDer<'static>)> {
-        let all = self.certificates.iter().enumerate();
-        let issuers = all.filter(|(_, ca)| crate::signature::is_issued_by(certificate, ca));
-        issuers.map(|(position, ca)| (position, ca.clone())).collect()
+    /// The CAs above `certificate`, from its issuer to a root. Each has one certificate, or several
+    /// if it was renewed with its key, and each certificate comes with its position in the CA file.
+    pub(crate) fn authorities_of(&self, certificate: &CertificateDer<'_>) -> Vec<Authority> {
+        let mut authorities: Vec<Authority> = Vec::new();
+        let mut subjects = vec![certificate.clone().into_owned()];
+        while !subjects.iter().any(|it| is_issued_by(it, it)) {
+            let issuers = self.certificates.iter().enumerate().filter(|(position, ca)| {
+                subjects.iter().any(|subject| is_issued_by(subject, ca))
+                    && !authorities.iter().flatten().any(|(seen, _)| seen == position)
+            });
+            let issuers: Authority = issuers.map(|(position, ca)| (position, ca.clone())).collect();
+            if issuers.is_empty() {
+                break;
+            }
+            subjects = issuers.iter().map(|(_, ca)| ca.clone()).collect();
+            authorities.push(issuers);
+        }
+        authorities
     }
 
     pub(crate) fn has_subject(&self, name: &[u8]) -> bool {

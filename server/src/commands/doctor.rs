@@ -7,7 +7,7 @@ use node::NodeError;
 use node::config::{ConfigErrors, Loaded, NodeConfig};
 use node::ports::Ports;
 use node::preflight::{self, Issue, Severity};
-use support::certificates::{self, Validity};
+use support::certificates::{self, InUse, ROTATE_CA, Source, Validity};
 use support::clock::Clock;
 
 use super::serve::failure;
@@ -127,12 +127,11 @@ fn of_issue(Issue { check, severity, message, hint }: &Issue) -> Finding {
 fn expiry(ports: &Ports) -> Vec<Finding> {
     const ADVICE: &str =
         "renew it, for example with `holdfast cert node`; the node reloads it without a restart";
-    const CA_ADVICE: &str = "clients reject the certificates of an expired CA; replace it as in \
-        `Rotate the CA` of docs/operations/tls.md";
     let now = Clock::start().wall_s();
     let problems: Vec<_> = ports.credentials.iter().flat_map(tls::Credentials::problems).collect();
     let mut findings = Vec::new();
-    for (file, position, certificate) in certificates::in_use(&ports.credentials) {
+    for certificate in certificates::in_use(&ports.credentials) {
+        let InUse { source, file, position, .. } = certificate;
         let is_invalid =
             |it: &tls::Problem| it.error.path == file && it.severity != tls::Severity::Warning;
         let (name, age) = (file.display(), certificate.validity(now));
@@ -144,7 +143,7 @@ fn expiry(ports: &Ports) -> Vec<Finding> {
             _ if problems.iter().any(is_invalid) => {}
             Validity::Good { .. } => findings.push(Finding::ok("certificate", text)),
             Validity::Due { .. } | Validity::Early | Validity::Ended => {
-                let advice = if certificate.is_authority { CA_ADVICE } else { ADVICE };
+                let advice = if source == Source::CaFile { ROTATE_CA } else { ADVICE };
                 findings.push(Finding::warning("certificate", text, advice));
             }
         }

@@ -60,20 +60,24 @@ impl Certificate {
 
     /// The validity of the certificate at `now`, in Unix seconds.
     pub fn validity(&self, now: i64) -> Validity {
+        self.validity_as(Source::Chain, now)
+    }
+
+    fn validity_as(&self, source: Source, now: i64) -> Validity {
         if now < self.begins {
             return Validity::Early;
         }
         match self.ends - now {
             ..0 => Validity::Ended,
-            left if now > self.renewal_due() => Validity::Due { left },
+            left if now > self.renewal_due(source) => Validity::Due { left },
             left => Validity::Good { left },
         }
     }
 
-    /// When the certificate should be renewed, in Unix seconds: 14 days before it expires, or in
-    /// the last fifth of a shorter lifetime.
-    fn renewal_due(&self) -> i64 {
-        self.ends - RENEWAL_MARGIN_SECONDS.min((self.ends - self.begins) / 5)
+    /// When the certificate should be renewed, in Unix seconds: the margin of `source` before it
+    /// expires, or in the last fifth of a shorter lifetime.
+    fn renewal_due(&self, source: Source) -> i64 {
+        self.ends - source.renewal_margin_seconds().min((self.ends - self.begins) / 5)
     }
 
     /// Parses a DER certificate. Returns `None` if it is malformed.
@@ -150,8 +154,28 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     Some(text)
 }
 
-/// Renewal is due 14 days before expiry, or in the last fifth of a shorter lifetime.
-const RENEWAL_MARGIN_SECONDS: i64 = 14 * 86_400;
+/// The file from which a node has a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Source {
+    /// The node's certificate file, which it presents in handshakes.
+    Chain,
+    /// The CA file. The node ignores the dates of these certificates, but its clients may not.
+    CaFile,
+}
+
+impl Source {
+    /// The replacement of a CA involves every client, and so needs more notice.
+    fn renewal_margin_seconds(self) -> i64 {
+        match self {
+            Source::Chain => 14 * 86_400,
+            Source::CaFile => 90 * 86_400,
+        }
+    }
+}
+
+/// The remedy for a CA that expires.
+pub const ROTATE_CA: &str = "clients reject the certificates of an expired CA; replace it as \
+    `Rotate the CA` in docs/operations/tls.md describes";
 
 /// The validity of a certificate at some time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -187,22 +211,51 @@ impl fmt::Display for Validity {
     }
 }
 
-/// The earliest expiry and renewal times among a node's certificates and their CAs.
+/// The earliest expiry and renewal times among a node's certificates of each [`Source`].
 #[derive(Clone, Debug, Default)]
 pub struct EarliestExpiry {
-    end: Arc<AtomicI64>,
-    renewal: Arc<AtomicI64>,
+    end: Arc<[AtomicI64; 2]>,
+    renewal: Arc<[AtomicI64; 2]>,
 }
 
 impl EarliestExpiry {
     /// The earliest expiry, in Unix seconds. 0 without certificates.
-    pub fn seconds(&self) -> i64 {
-        self.end.load(Ordering::Relaxed)
+    pub fn seconds(&self, source: Source) -> i64 {
+        self.end[source as usize].load(Ordering::Relaxed)
     }
 
     /// The earliest time at which a renewal is due, in Unix seconds. 0 without certificates.
-    pub fn renewal_seconds(&self) -> i64 {
-        self.renewal.load(Ordering::Relaxed)
+    pub fn renewal_seconds(&self, source: Source) -> i64 {
+        self.renewal[source as usize].load(Ordering::Relaxed)
+    }
+
+    fn publish(&self, in_use: &[InUse<'_>]) {
+        for source in [Source::Chain, Source::CaFile] {
+            let all = || in_use.iter().filter(|it| it.source == source).map(|it| &it.certificate);
+            let ends = all().map(|certificate| certificate.ends).min();
+            let due = all().map(|certificate| certificate.renewal_due(source)).min();
+            self.renewal[source as usize].store(due.unwrap_or(0), Ordering::Relaxed);
+            self.end[source as usize].store(ends.unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+}
+
+/// A certificate on which a node's handshakes depend.
+#[derive(PartialEq, Eq, Debug)]
+pub struct InUse<'a> {
+    /// The kind of `file`.
+    pub source: Source,
+    /// The file, which may now contain a different certificate if the node has rejected that one.
+    pub file: &'a Path,
+    /// The position in the chain or in the CA file, from 0.
+    pub position: usize,
+    certificate: Certificate,
+}
+
+impl InUse<'_> {
+    /// The validity of the certificate at `now`, in Unix seconds.
+    pub fn validity(&self, now: i64) -> Validity {
+        self.certificate.validity_as(self.source, now)
     }
 }
 
@@ -213,18 +266,20 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
     let mut warned_on = None;
     while !credentials.is_empty() {
         let certificates = in_use(&credentials);
-        let ends = certificates.iter().map(|(_, _, certificate)| certificate.ends).min();
-        let due = certificates.iter().map(|(_, _, certificate)| certificate.renewal_due()).min();
-        earliest.renewal.store(due.unwrap_or(0), Ordering::Relaxed);
-        earliest.end.store(ends.unwrap_or(0), Ordering::Relaxed);
+        earliest.publish(&certificates);
         let now = clock.wall_s();
         let today = Some(now / 86_400);
         let has_warned = warned_on == today;
-        for (file, position, certificate) in certificates {
-            let age = certificate.validity(now);
-            if !matches!(age, Validity::Good { .. }) && !has_warned {
-                warned_on = today;
-                tracing::warn!(file = %file.display(), number = position + 1, "certificate \
+        for certificate in certificates {
+            let (file, age) = (certificate.file.display(), certificate.validity(now));
+            if matches!(age, Validity::Good { .. }) || has_warned {
+                continue;
+            }
+            warned_on = today;
+            if certificate.source == Source::CaFile {
+                tracing::warn!(%file, "CA certificate {age}: {ROTATE_CA}");
+            } else {
+                tracing::warn!(%file, intermediate = certificate.position > 0, "certificate \
                     {age}: replace the file; the node reloads it without a restart");
             }
         }
@@ -235,20 +290,24 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
     }
 }
 
-/// Returns the certificates that TLS handshakes currently use, and the CAs that have issued them.
-/// Each comes with its file and its position there. A file may now contain a different certificate,
-/// if the node rejected the new one.
-pub fn in_use(credentials: &[Credentials]) -> Vec<(&Path, usize, Certificate)> {
+/// Returns the certificates that TLS handshakes currently use, and the latest certificate of each
+/// CA above them.
+pub fn in_use(credentials: &[Credentials]) -> Vec<InUse<'_>> {
     let mut all = Vec::new();
     for credentials in credentials {
-        let Some(file) = credentials.file() else { continue };
-        let parse = |(file, position, der)| Some((file, position, Certificate::parse(&der)?));
+        let parse = |source, file, (position, der): (usize, CertificateDer<'static>)| {
+            Some(InUse { source, file, position, certificate: Certificate::parse(&der)? })
+        };
         let chain = credentials.in_use().into_iter().enumerate();
-        let chain = chain.filter_map(|(position, der)| parse((file, position, der)));
-        let anchors = credentials.anchors().into_iter().filter_map(parse);
-        for entry in chain.chain(anchors.max_by_key(|(_, _, ca)| ca.ends)) {
-            if !all.contains(&entry) {
-                all.push(entry);
+        let chain = chain.filter_map(|it| parse(Source::Chain, credentials.file()?, it));
+        let authorities = credentials.authorities().into_iter().filter_map(|versions| {
+            let file = credentials.ca_file()?;
+            let versions = versions.into_iter().filter_map(|it| parse(Source::CaFile, file, it));
+            versions.max_by_key(|it| it.certificate.ends)
+        });
+        for certificate in chain.chain(authorities) {
+            if !all.contains(&certificate) {
+                all.push(certificate);
             }
         }
     }

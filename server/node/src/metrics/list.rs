@@ -3,6 +3,7 @@
 use protocol::{QuotaStatus, Role};
 use replica::{Availability, Counters, Report};
 use service::{budget::Pool, counters::LatencyClass};
+use support::certificates::Source;
 use support::condition::Condition;
 use support::json::{memory_use, role_name};
 
@@ -20,6 +21,11 @@ pub(super) fn samples<T>(
     sample: impl Fn(T) -> Sample,
 ) -> Vec<Sample> {
     items.into_iter().map(sample).collect()
+}
+
+/// A sample with a time in Unix seconds, or none for 0.
+fn unix_time(seconds: i64) -> Vec<Sample> {
+    samples(u64::try_from(seconds).ok().filter(|seconds| *seconds > 0), Sample::from)
 }
 
 /// A sample from the replica's report, or none if the replica is not running yet.
@@ -725,20 +731,30 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_certificate_end_time_seconds",
         kind: Kind::Gauge,
         labels: &[],
-        help: "Earliest expiry of the certificates in use and of their CAs, as Unix time; only with TLS",
-        read: |snapshot| {
-            let end = u64::try_from(snapshot.node.certificate_expiry.seconds()).ok();
-            samples(end.filter(|end| *end > 0), Sample::from)
-        },
+        help: "Earliest expiry of the certificates in use, as Unix time; only with TLS",
+        read: |snapshot| unix_time(snapshot.node.certificate_expiry.seconds(Source::Chain)),
     },
     Metric {
         name: "holdfast_certificate_renewal_time_seconds",
         kind: Kind::Gauge,
         labels: &[],
         help: "When the first certificate in use is due for renewal, as Unix time: 14 days before its expiry, or in the last fifth of a shorter lifetime; only with TLS",
+        read: |snapshot| unix_time(snapshot.node.certificate_expiry.renewal_seconds(Source::Chain)),
+    },
+    Metric {
+        name: "holdfast_ca_end_time_seconds",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Earliest expiry of the CAs above the certificates in use, as Unix time; only if the CA file has them",
+        read: |snapshot| unix_time(snapshot.node.certificate_expiry.seconds(Source::CaFile)),
+    },
+    Metric {
+        name: "holdfast_ca_renewal_time_seconds",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "When the first CA above the certificates in use is due for rotation, as Unix time: 90 days before its expiry, or in the last fifth of a shorter lifetime",
         read: |snapshot| {
-            let due = u64::try_from(snapshot.node.certificate_expiry.renewal_seconds()).ok();
-            samples(due.filter(|due| *due > 0), Sample::from)
+            unix_time(snapshot.node.certificate_expiry.renewal_seconds(Source::CaFile))
         },
     },
     Metric {

@@ -242,18 +242,46 @@ fn expiry_metric_follows_the_certificates_in_use() {
     site.await_expiry(3003);
 }
 
-/// Regression test: nothing reported the expiry of the CA, after which clients reject every node.
+/// Regression test: nothing reported the expiry of a CA, after which clients reject every node.
 #[test]
-fn expiry_metric_includes_only_the_ca_that_has_issued_the_certificate() {
+fn ca_metric_has_the_earliest_expiry_among_the_cas_above_the_certificate() {
     let mut site = Site::new();
     let namesake = ca("root", None, |it| it.not_after = date_time_ymd(3000, 1, 1));
-    let issuer = ca("root", None, |it| it.not_after = date_time_ymd(3001, 1, 1));
-    let next = ca("root", None, |it| it.not_after = date_time_ymd(3003, 1, 1));
-    site.write("ca.crt", &[&namesake, &issuer, &next].map(|it| it.pem.as_str()).concat());
-    let node = leaf(Some(&issuer), |it| it.not_after = date_time_ymd(3002, 1, 1));
-    site.install("node", &node, &[]);
+    let root = ca("root", None, |it| it.not_after = date_time_ymd(3001, 1, 1));
+    let middle = ca("middle", Some(&root), |it| it.not_after = date_time_ymd(3003, 1, 1));
+    let issuing = ca("issuing", Some(&middle), |it| it.not_after = date_time_ymd(3004, 1, 1));
+    let node = leaf(Some(&issuing), |it| it.not_after = date_time_ymd(3005, 1, 1));
+    site.write("ca.crt", &[&namesake, &root, &middle].map(|it| it.pem.as_str()).concat());
+    site.install("node", &node, &[&issuing]);
     site.serve(&[]);
-    site.await_expiry(3001);
+    let await_ca_expiry = |year| {
+        let end = date_time_ymd(year, 1, 1).unix_timestamp();
+        site.cluster.wait_for_metric(1, &format!("holdfast_ca_end_time_seconds {end}"));
+        let due = format!("holdfast_ca_renewal_time_seconds {}", end - 90 * 86_400);
+        site.cluster.wait_for_metric(1, &due);
+    };
+    await_ca_expiry(3001);
+    site.await_expiry(3004);
+
+    let mut renewed = CertificateParams::default();
+    renewed.distinguished_name.push(DnType::CommonName, "root");
+    make_ca(&mut renewed);
+    renewed.not_after = date_time_ymd(3002, 1, 1);
+    let renewed = renewed.self_signed(root.issuer.key()).unwrap().pem();
+    site.write("ca.crt", &[root.pem.as_str(), &renewed, &middle.pem].concat());
+    await_ca_expiry(3002);
+}
+
+#[test]
+fn expired_ca_is_reported_with_its_own_remedy() {
+    let mut site = Site::new();
+    let root = ca("root", None, expire);
+    site.write("ca.crt", &root.pem);
+    site.install("node", &leaf(Some(&root), |_| {}), &[]);
+    let report = run(site.command(&["doctor"]).args(["--data", "/proc/holdfast"]));
+    assert_line(report.text(), &["warning", "ca.crt: expired", "Rotate the CA"]);
+    site.serve(&[]);
+    site.cluster.wait_for_log(1, "CA certificate expired");
 }
 
 /// Regression test: a certificate that followed another one on the same line was dropped silently.
