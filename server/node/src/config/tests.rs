@@ -406,6 +406,12 @@ fn memory_limit_bounds_the_other_memory_settings() {
     assert!(load("1GiB").unwrap_err().to_string().contains("exceeds half of --memory-max"));
 }
 
+/// Regression test: the node started, and then admitted no client at all.
+#[test]
+fn initial_administrator_requires_tls() {
+    assert_rejected(flags(&[("initial-admin", "root")]), &["--initial-admin", "--tls-cert"]);
+}
+
 #[test]
 fn conflicting_zookeeper_settings_are_rejected() {
     let with = |flag| flags(&[("zookeeper-listen", "127.0.0.1:2181"), flag]);

@@ -31,6 +31,9 @@ impl NodeConfig {
         self.check_sizes(&mut violations);
         self.check_times(&mut violations);
         violations.0.extend(self.jwt.conflict());
+        violations.require(self.initial_admin.is_none() || self.tls.is_some(), || {
+            "--initial-admin admits only certificates, so it requires --tls-cert".to_owned()
+        });
         violations.0
     }
 
