@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::{Condition, ErrorCode, KeyRange, Operation, Wait};
+use client::{Condition, ErrorCode, KeyRange, LockOptions, Operation, Wait};
 use tests::cluster::{Observe, WAIT_TIMEOUT, connect};
 use tokio::task::JoinSet;
 
@@ -37,6 +37,18 @@ fn lock_survives_failover_and_expires_with_its_session() {
         let guard =
             waiter.lock("job", Wait::Forever).await.unwrap().expect("the wait has no timeout");
         assert!(guard.token() > token);
+    });
+}
+
+#[test]
+fn acquire_with_holds_every_name_or_fails() {
+    run(async {
+        let cluster = one_node();
+        let (client, options) = (ready(&cluster).await, LockOptions::default());
+        let both = client.acquire_with(["from", "to"], options, Wait::Try, WAIT_TIMEOUT, "first");
+        let both = both.await.unwrap();
+        let second = both.session().acquire_with(["other", "to"], options, Wait::Try).await;
+        assert_eq!(second.unwrap_err(), client::Error::LockUnavailable { name: "other".into() });
     });
 }
 

@@ -111,6 +111,12 @@ fn jwt_cannot_name_the_users_of_the_chart() {
         run_as(name, &["get", "key"]).expect(1, &["reserved name", "--jwt-password-users"]);
         assert_eq!(read_on_other_ports(&node, &issuer.token(name, now_s() + 3_600)).0, [false; 3]);
     }
+
+    let flags = ["--jwt-keys", &keys.path("keys"), "--jwt-password-users"];
+    let lenient = Node::of(layout(1).flags(flags).flags(CLAIMS));
+    lenient.run(&["user", "add", "root", "--role", "admin", "--no-password"]).expect(0, &[]);
+    lenient.files().write("token", issuer.token("root", now_s() + 3_600));
+    lenient.run(&[&LOGIN[..], &["get", "key"]].concat()).expect(3, &[]);
 }
 
 #[test]

@@ -393,7 +393,7 @@ fn missing_list_is_created_only_on_request() {
     assert_eq!(serials("revoke --serial 80"), serde_json::json!(["80"]));
     assert_eq!(serials("crl --new"), serde_json::json!(["80"]), "an existing list is kept");
     fs::remove_file(files.0.path("ca.crl")).unwrap();
-    for line in ["revoke node.crt", "crl"] {
+    for line in ["revoke node.crt", "revoke --serial 81", "crl"] {
         cert(&files, line).expect(1, &["ca.crl does not exist", "holdfast cert crl --new"]);
         assert!(!files.0.root().join("ca.crl").exists());
     }
