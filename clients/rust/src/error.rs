@@ -81,7 +81,8 @@ pub enum Error {
         source: Box<Error>,
     },
     /// A lock did not become available within the wait of
-    /// [`Session::acquire`](crate::Session::acquire) or [`Client::acquire`](crate::Client::acquire).
+    /// [`Session::acquire`](crate::Session::acquire) or [`Client::acquire`](crate::Client::acquire),
+    /// or of their variants `acquire_with`.
     #[error("lock `{}` did not become available within the wait", name.escape_ascii())]
     LockUnavailable {
         /// The lock's name.

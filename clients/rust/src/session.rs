@@ -162,9 +162,10 @@ impl Session {
     /// # async fn example(session: holdfast_client::Session) -> holdfast_client::Result<()> {
     /// use holdfast_client::{LockOptions, Wait};
     ///
-    /// let both = session.lock_with(["from", "to"], LockOptions::default(), Wait::Forever).await?;
-    /// let reader = session.lock_with(["report"], LockOptions::shared(), Wait::Forever).await?;
-    /// let one_of_three = session.lock_with(["job"], LockOptions::limited(3), Wait::Try).await?;
+    /// match session.lock_with(["job"], LockOptions::limited(3), Wait::Try).await? {
+    ///     Some(permit) => permit.release().await?,
+    ///     None => eprintln!("all three permits are held"),
+    /// }
     /// # Ok(()) }
     /// ```
     pub async fn lock_with(

@@ -22,8 +22,8 @@ const HEADINGS: [&str; 3] = ["REVISION", "CHANGE", "VALUE"];
 
 const LONG_ABOUT: &str = "\
 Shows the retained MVCC history of a key, newest change first. Each line has the revision, the \
-kind of change (created, set or deleted) and the value. Non-printable bytes in a value are \
-escaped; `get --raw --revision` prints the exact bytes.
+kind of change (created, set or deleted) and the value. A value with a line break is \
+escaped, and so are all control characters on a terminal; `get --raw --revision` prints the exact bytes.
 
 The exit code is 3 if the key has no retained history.";
 
