@@ -153,6 +153,9 @@ spec:
               - ALL
             readOnlyRootFilesystem: true
           args: [serve]
+          envFrom:
+            # Helm creates this ConfigMap after the bootstrap. It sets HOLDFAST_JOIN, so that the pods never bootstrap again.
+            - configMapRef: {name: holdfast-bootstrapped, optional: true}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -164,7 +167,7 @@ spec:
               value: 1=holdfast-1.holdfast-nodes:7410,2=holdfast-2.holdfast-nodes:7410,3=holdfast-3.holdfast-nodes:7410
             - name: HOLDFAST_ADVERTISE
               value: $(POD_NAME).holdfast-nodes.$(POD_NAMESPACE).svc:7400
-            # Set this after the first start, so that the pods never bootstrap an empty cluster if all volumes are lost.
+            # Without that ConfigMap, set this after the first start, so that the pods never bootstrap an empty cluster.
             - {name: HOLDFAST_CLUSTER_ID, value: ""}
             # The leader replaces a node that returns with an empty volume, and adds the nodes of new replicas.
             - {name: HOLDFAST_REPLACE_WIPED_AFTER, value: "1m"}

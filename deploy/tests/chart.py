@@ -281,6 +281,15 @@ def safe_defaults() -> None:
     passed("rendering is repeatable, and a new release with TLS has authentication")
 
 
+def bootstrap_record() -> None:
+    require("ConfigMap/holdfast-bootstrapped" not in render({}), "`kubectl apply` would forbid the first bootstrap")
+    for is_restoring, expected in ((False, [{"configMapRef": {"name": "holdfast-bootstrapped", "optional": True}}]), (True, None)):
+        values = {"backup": {"url": "s3://backups/holdfast"}, "restore": {"enabled": is_restoring}}
+        found = render(values)["StatefulSet/holdfast"]["spec"]["template"]["spec"]["containers"][0]["envFrom"]
+        require(found == expected, f"with {values}, the nodes read {found}")
+    passed("the nodes read the record of the bootstrap, except during a restore, and `helm template` does not create it")
+
+
 def plaintext_backup() -> None:
     objects = render(PLAINTEXT_BACKUP | {"backup": PLAINTEXT_BACKUP["backup"] | {"plaintext": True}})
     [agent] = objects["Deployment/holdfast-backup"]["spec"]["template"]["spec"]["containers"]
@@ -424,6 +433,7 @@ def check() -> None:
     memory_limit()
     metadata()
     safe_defaults()
+    bootstrap_record()
     plaintext_backup()
     everything = render(EVERYTHING)
     settings(everything)

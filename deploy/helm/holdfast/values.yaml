@@ -22,8 +22,8 @@ replicas: 3
 # To lower `replicas`, first run `holdfast member remove`, and then set this to the new number too.
 confirmShrinkTo: 0
 
-# Set this after the first installation, to `cluster_id` of `holdfast status -o json`.
-# The pods then never bootstrap an empty cluster, even if all volumes are lost.
+# `cluster_id` of `holdfast status -o json`. The pods then accept only that cluster's data, and never bootstrap an empty cluster.
+# Helm prevents a second bootstrap by itself; with `helm template` or Argo CD, set this after the first start.
 clusterId: ""
 
 replacement:
@@ -173,7 +173,7 @@ priorityClassName: ""
 
 podLabels: {}
 podAnnotations: {}
-# For the pods of the Jobs for certificates and authentication, and of `helm test`, for example to opt out of a service mesh's sidecar.
+# For the pods of `helm test` and of all Jobs but the restore, for example to opt out of a service mesh's sidecar.
 jobAnnotations: {}
 serviceAccountName: ""
 terminationGracePeriodSeconds: 60

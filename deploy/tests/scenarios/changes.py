@@ -10,7 +10,7 @@ from harness.processes import ROOT, run
 
 from scenarios.backup import wait_for_backup
 from scenarios.load import Load
-from scenarios.release import CHART, VALUES, agents, cluster_id, require_refused, set_values, upgrade, voters
+from scenarios.release import CHART, VALUES, agents, clients, cluster_id, is_bootstrap_recorded, require_refused, set_values, upgrade, voters
 
 
 def require_unchanged_authentication() -> None:
@@ -34,6 +34,7 @@ def upgrade_from_previous(cluster: Cluster, load: Load) -> None:
         require(found.split()[1] == version(Path("bin/holdfast")), f"{pod.name} runs {found}")
     wait_until(f"all nodes are at feature level {level}", lambda: all(node.get("feature_level") == level for node in cluster.status()))
     require(cluster_id(cluster) == before, "the upgrade changed the cluster ID")
+    require(is_bootstrap_recorded(cluster), "the upgrade has not recorded the bootstrap")
     wait_for_backup(cluster)
     load.passed("`helm upgrade` moves the previous chart and program to the current ones, and the backup continues")
 
@@ -115,6 +116,18 @@ def reinstall(cluster: Cluster, load: Load) -> None:
         with cluster.stopping_cleanly(1, 2, 3):
             run("helm", "uninstall", "holdfast", "--wait")
         wait_until("the pods are gone", lambda: not any(cluster.uids(1, 2, 3)))
+        require(is_bootstrap_recorded(cluster), "the claims have outlived the record of their bootstrap")
         require_refused("replicas=1", "confirmShrinkTo=1")
         cluster.follow(documented("helm install holdfast"))
     load.passed("a new release continues with the claims and the CA of an uninstalled one, but not with fewer replicas")
+
+    load.stop()
+    run("helm", "uninstall", "holdfast", "--wait")
+    cluster.follow(documented("kubectl delete pvc --selector"))
+    set_values(clusterId="")
+    cluster.follow(documented("helm install holdfast"))
+    require(is_bootstrap_recorded(cluster), "the installation has not recorded the bootstrap")
+    clients(cluster)
+    load.acknowledged.clear()
+    load.start()
+    load.passed("after the claims are deleted, a new release starts a new cluster")

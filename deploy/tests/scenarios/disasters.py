@@ -14,12 +14,12 @@ import yaml
 from cluster import Cluster
 from deployment import documented
 from harness.checks import passed, require, wait_until
-from harness.processes import attempt
+from harness.processes import attempt, run
 from interruption import interrupt
 
 from scenarios.backup import in_claim, wait_for_backup
 from scenarios.load import Load, connect
-from scenarios.release import agents, cluster_id, require_refused, set_values, upgrade, voters
+from scenarios.release import agents, cluster_id, is_bootstrap_recorded, require_refused, set_values, upgrade, voters
 
 # Long enough for the controllers and the pods to act on a command before the next one.
 PAUSE_S = 12
@@ -91,17 +91,20 @@ def kill_next_restore(cluster: Cluster) -> None:
             os.kill(int(pid), signal.SIGSTOP)
 
 
+def lose_all_volumes(cluster: Cluster, reason: str) -> None:
+    """Requires that the empty nodes wait, and give this reason."""
+    cluster.lose_volumes(1, 2, 3)
+    wait_until("the nodes explain why they wait", lambda: all(reason in cluster.pod(number).get("/readyz")[1] for number in (1, 2, 3)))
+    cluster.wait_for_probes()
+    require(all(cluster.pod(number).get("/readyz")[0] == 503 for number in (1, 2, 3)), "a pod came back empty")
+
+
 def all_volumes_lost(cluster: Cluster, load: Load) -> None:
     lost = cluster_id(cluster)
     upgrade(cluster, clusterId=lost)
     load.stop()
     wait_for_backup(cluster)
-    cluster.lose_volumes(1, 2, 3)
-    wait_until(
-        "the nodes explain why they wait", lambda: all("--cluster-id" in cluster.pod(number).get("/readyz")[1] for number in (1, 2, 3))
-    )
-    cluster.wait_for_probes()
-    require(all(cluster.pod(number).get("/readyz")[0] == 503 for number in (1, 2, 3)), "a pod came back empty")
+    lose_all_volumes(cluster, "--cluster-id")
     passed("with all volumes lost, the pods refuse to bootstrap an empty cluster")
 
     prepare_restore(cluster, lost)
@@ -137,7 +140,18 @@ def failed_restore(cluster: Cluster, load: Load) -> None:
     load.stop()
     wait_for_backup(cluster)
     lost = cluster_id(cluster)
+    # Regression: without `clusterId`, the pods bootstrapped an empty cluster.
+    lose_all_volumes(cluster, "join")
+    passed("with the default values and all volumes lost, the pods refuse to bootstrap an empty cluster")
+
+    cluster.follow(documented("kubectl delete configmap holdfast-bootstrapped"))
+    require(is_bootstrap_recorded(cluster) and cluster_id(cluster) != lost, "the new cluster is missing, or is not recorded")
+    passed("the documented steps start an empty cluster")
+
+    # Without the record, as under Argo CD, only --initial-admin protects the empty cluster.
+    run("kubectl", "delete", "configmap", "holdfast-bootstrapped")
     cluster.lose_volumes(1, 2, 3)
+    wait_until("the nodes have bootstrapped", lambda: all(cluster.pod(number).get("/readyz")[0] == 200 for number in (1, 2, 3)))
     cluster.wait_for_endpoints(1, 2, 3)
     put = ["holdfast", "put", "app/a", "1", "--endpoints=holdfast:7400", "--cacert=ca.crt", "--cert=app.crt", "--key=app.key"]
 
@@ -149,6 +163,7 @@ def failed_restore(cluster: Cluster, load: Load) -> None:
     wait_until("a node says why it refuses the client", is_refused)
     upgrade(cluster)
     require("root" in cluster.must("user", "list"), "the upgrade has not enabled authentication")
+    require(is_bootstrap_recorded(cluster), "the upgrade has not recorded the bootstrap")
     passed("a cluster that returns empty admits only root, and an upgrade enables authentication again")
 
     cluster.must("put", "written", "1")

@@ -10,7 +10,7 @@ import yaml
 from cluster import Cluster
 from deployment import documented
 from harness.checks import TIMEOUT_S, passed, require, wait_until
-from harness.kubernetes import Object
+from harness.kubernetes import CORE, Object
 from harness.processes import attempt, require_error, run
 from pods import Pod
 from volumes import Volume
@@ -58,6 +58,10 @@ def voters(cluster: Cluster) -> list[int]:
 
 def cluster_id(cluster: Cluster) -> str:
     return str(json.loads(cluster.follow(documented("kubectl exec holdfast-1 -- holdfast status -o json")))[0]["cluster_id"])
+
+
+def is_bootstrap_recorded(cluster: Cluster) -> bool:
+    return "data" in cluster.api.get(f"{CORE}/configmaps/holdfast-bootstrapped")
 
 
 def agents(cluster: Cluster) -> list[Pod]:

@@ -120,6 +120,20 @@ kafka: 9092
 {{- end -}}
 {{- end -}}
 
+{{/* Not empty if Helm can see the Kubernetes cluster, unlike `helm template` and Argo CD. Only then does `lookup` return a list. */}}
+{{- define "holdfast.isLive" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end -}}
+
+{{/* The highest node ID that has a claim. Empty if there is no claim. */}}
+{{- define "holdfast.lastClaim" -}}
+{{- $last := "" -}}
+{{- range untilStep 1 10 1 -}}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" (include "holdfast.fullname" $) .) }}{{ $last = . }}{{ end -}}
+{{- end -}}
+{{- $last -}}
+{{- end -}}
+
 {{/*
 Not empty if the release has authentication. With `auto`, a new cluster with TLS gets it, and an existing one stays as it is.
 `lookup` finds nothing under `helm template`, so every cluster is new there.
@@ -129,10 +143,7 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- if .Values.auth.enabled }}true{{ end -}}
 {{- else if ne .Values.tls.mode "disabled" -}}
 {{- $name := include "holdfast.fullname" . -}}
-{{- $exists := lookup "v1" "Service" .Release.Namespace (printf "%s-nodes" $name) -}}
-{{- range untilStep 1 10 1 -}}
-{{- $exists = or $exists (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
-{{- end -}}
+{{- $exists := or (lookup "v1" "Service" .Release.Namespace (printf "%s-nodes" $name)) (include "holdfast.lastClaim" .) -}}
 {{- if or (not $exists) (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-auth" $name)) }}true{{ end -}}
 {{- end -}}
 {{- end -}}
@@ -148,11 +159,7 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- end -}}
 {{- end -}}
 {{- /* The claims of an uninstalled release still hold its cluster. */ -}}
-{{- if not $statefulSet -}}
-{{- range untilStep 1 10 1 -}}
-{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" (include "holdfast.fullname" $) .) }}{{ $installed = . }}{{ end -}}
-{{- end -}}
-{{- end -}}
+{{- if not $statefulSet }}{{ $installed = include "holdfast.lastClaim" . | atoi }}{{ end -}}
 {{- $canGrow := and .Values.replacement.enabled (dig "spec" dict $statefulSet | toJson | contains "HOLDFAST_AUTO_ADD_ADDRESS") -}}
 {{- if and $statefulSet (gt (int .Values.replicas) $installed) (not $canGrow) -}}
 {{- fail "the running nodes do not add new members; upgrade with replacement.enabled=true first, and then raise replicas" -}}

@@ -77,10 +77,14 @@ spec:
         - name: holdfast
           {{- include "holdfast.containerDefaults" . | nindent 10 }}
           args: [serve]
-          {{- with .Values.extraEnvFrom }}
           envFrom:
+            {{- if not .Values.restore.enabled }}
+            # Helm creates this ConfigMap after the bootstrap. It sets HOLDFAST_JOIN, so that the pods never bootstrap again.
+            - configMapRef: {name: {{ $name }}-bootstrapped, optional: true}
+            {{- end }}
+            {{- with .Values.extraEnvFrom }}
             {{- toYaml . | nindent 12 }}
-          {{- end }}
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -92,7 +96,7 @@ spec:
               value: {{ include "holdfast.peers" . }}
             - name: HOLDFAST_ADVERTISE
               value: $(POD_NAME).{{ $name }}-nodes.$(POD_NAMESPACE).svc:7400
-            # Set this after the first start, so that the pods never bootstrap an empty cluster if all volumes are lost.
+            # Without that ConfigMap, set this after the first start, so that the pods never bootstrap an empty cluster.
             - {name: HOLDFAST_CLUSTER_ID, value: {{ .Values.clusterId | quote }}}
             {{- if .Values.replacement.enabled }}
             # The leader replaces a node that returns with an empty volume, and adds the nodes of new replicas.
