@@ -46,5 +46,7 @@ def of_dockerfile(program: Path) -> Path:
     assemble = re.findall(r"(?m)^RUN (.*)", (image.DOCKER / "Dockerfile").read_text().replace("\\\n", " "))[-1]
     [volume] = config["Volumes"]
     run("install", "-D", program, root / "usr/bin/holdfast")
-    run("bash", "-o", "pipefail", "-c", assemble.replace("/image", str(root)).replace(" /data", f" {root}{volume}"), cwd=ROOT)
+    script = assemble.replace("/image", str(root)).replace(" /data", f" {root}{volume}")
+    # As in the build stage, `ldd` must find Debian's libraries: the image's loader does not search a local compiler's directory.
+    run("env", f"LD_LIBRARY_PATH=/lib/{architecture_of(program).triplet}", "bash", "-o", "pipefail", "-c", script, cwd=ROOT)
     return pack(root, config)
