@@ -416,7 +416,7 @@ def metadata() -> None:
 def manifest() -> None:
     rendered = run("helm", "template", "holdfast", CHART, "--skip-tests", "--values", MANIFEST.with_name("values.yaml"))
     # The manifest works in any namespace, and no Helm release owns its objects.
-    unwanted = re.compile(r"\s*$|# Source: |  namespace: |\s+(helm.sh/chart|app.kubernetes.io/managed-by): ")
+    unwanted = re.compile(r"\s*$|# Source: |  namespace: |\s+(helm.sh/chart|app.kubernetes.io/managed-by|holdfast/template-hash): ")
     text = MANIFEST_HEADER + "".join(f"{line}\n" for line in rendered.splitlines() if not unwanted.match(line))
     if os.environ.get("HOLDFAST_REWRITE_GOLDEN"):
         MANIFEST.write_text(text)

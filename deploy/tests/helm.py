@@ -13,6 +13,7 @@ from system import old_release
 
 SCENARIOS = {
     "rollout": changes.rollout,
+    "unready-pod": changes.unready_pod,
     "scaling": changes.scaling,
     "reinstall": changes.reinstall,
     "upgrade": changes.upgrade_from_previous,

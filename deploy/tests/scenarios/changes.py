@@ -55,6 +55,36 @@ def rollout(cluster: Cluster, load: Load) -> None:
     load.passed("`helm upgrade` replaces every pod and keeps the certificates")
 
 
+def unready_pod(cluster: Cluster, load: Load) -> None:
+    """Regression: an upgrade stopped the last pod while the first one was unready, which cost the quorum."""
+    uids, config = cluster.uids(1, 2), VALUES["config"]
+    set_values(config=config | {"history": "bad"})
+    run("helm", "upgrade", "holdfast", CHART, "--values=values.yaml")
+    wait_until("the last pod refuses the value", lambda: cluster.pod(3).restarts > 0)
+    require(cluster.uids(1, 2) == uids, "the bad value reached a second pod")
+    upgrade(cluster, config=config)
+    load.passed("an upgrade corrects a value that keeps a pod from starting")
+
+    uids = cluster.uids(2, 3)
+    cluster.must("member", "transfer", "2")
+    host = cluster.pod(1).host
+    run("kubectl", "cordon", host)
+    run("kubectl", "delete", "pod", "holdfast-1")
+    cluster.wait_for_endpoints(2, 3)
+    require_refused("config.history=2h", "holdfast-1 is not ready")
+    run("helm", "upgrade", "holdfast", CHART, "--values=values.yaml", "--set=commonAnnotations.note=text")
+    require(cluster.uids(2, 3) == uids, "an upgrade stopped a second pod")
+    load.passed("while the first pod is unready, only an upgrade that stops no pod is accepted")
+
+    set_values(tolerations=[{"key": "node.kubernetes.io/unschedulable", "operator": "Exists"}])
+    cluster.follow(documented("OnDelete"))
+    require(cluster.uids(2, 3) == uids, "the repair stopped a second pod")
+    cluster.follow(documented('"type":"RollingUpdate"'))
+    cluster.wait_for_rollout()
+    run("kubectl", "uncordon", host)
+    load.passed("the documented steps give the unready pod a value that repairs it, and then resume the rollout")
+
+
 def growth(cluster: Cluster, load: Load) -> None:
     certificate = cluster.api.secret("holdfast-tls")
     require_refused("replicas=5,replacement.enabled=false", "do not add new members")

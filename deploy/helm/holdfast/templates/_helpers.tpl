@@ -148,6 +148,31 @@ Not empty if the release has authentication. With `auto`, a new cluster with TLS
 {{- end -}}
 {{- end -}}
 
+{{/*
+Fails if the rollout would stop a ready pod while another is unready. Takes the root context and the hash of the new pod template.
+A rollout replaces outdated pods from the last to the first. It waits for each pod that it has passed, but ignores those before it.
+An upgrade that repairs the pod at which a rollout is stuck therefore passes, and so does one that finds no ready pod.
+*/}}
+{{- define "holdfast.checkRollout" -}}
+{{- $root := first . -}}
+{{- $name := include "holdfast.fullname" $root -}}
+{{- $strategy := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name | dig "spec" "updateStrategy" "type" "" -}}
+{{- $unready := "" -}}
+{{- range $id := untilStep 1 (int (add1 $root.Values.replicas)) 1 -}}
+{{- $podName := printf "%s-%d" $name $id -}}
+{{- $pod := lookup "v1" "Pod" $root.Release.Namespace $podName -}}
+{{- $isReady := false -}}
+{{- range dig "status" "conditions" list $pod -}}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = not $pod.metadata.deletionTimestamp }}{{ end -}}
+{{- end -}}
+{{- if not $isReady -}}
+{{- $unready = $podName -}}
+{{- else if and $unready (ne $strategy "OnDelete") (ne (dig "metadata" "annotations" "holdfast/template-hash" "" $pod) (last $)) -}}
+{{- fail (printf "%s is not ready, and this upgrade would also stop %s, which can cost the quorum; wait until it is ready, or see \"Repair an unready pod\" in the manual's Kubernetes page" $unready $podName) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Rejects combinations of values that the schema cannot explain well. */}}
 {{- define "holdfast.validate" -}}
 {{- $statefulSet := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.fullname" .) -}}

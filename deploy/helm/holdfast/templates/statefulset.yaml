@@ -1,4 +1,5 @@
-{{- include "holdfast.validate" . -}}
+{{- /* The spec of a node's pod, with the indentation that it has in the StatefulSet. */ -}}
+{{- define "holdfast.nodeSpec" -}}
 {{- $name := include "holdfast.fullname" . -}}
 {{- $selector := include "holdfast.selector" (list . "") -}}
 {{- $hasTls := ne .Values.tls.mode "disabled" -}}
@@ -12,39 +13,7 @@
 {{- end -}}
 {{- if and $jwt.keysConfigMap $fetchesKeys -}}
 {{- fail "set only one of auth.jwt.keysConfigMap and auth.jwt.kubernetesKeys.enabled" -}}
-{{- end -}}
-apiVersion: apps/v1
-kind: StatefulSet
-metadata:
-  {{- include "holdfast.metadata" (dict "root" .) | nindent 2 }}
-spec:
-  serviceName: {{ $name }}-nodes
-  # HOLDFAST_PEERS has one entry per replica.
-  replicas: {{ .Values.replicas }}
-  # Node IDs start at 1.
-  ordinals: {start: 1}
-  # Pods start in parallel: bootstrap needs all nodes, and a restart after a power failure needs a quorum.
-  # OrderedReady would deadlock, because the first pod cannot become ready until a second pod exists.
-  # Rolling updates still replace one pod at a time, from the last to the first.
-  podManagementPolicy: Parallel
-  # A rollout waits for the readiness probe. This is only an extra margin: many releases ignore it with the Parallel policy.
-  minReadySeconds: 5
-  {{- with .Values.persistence.retentionPolicy }}
-  persistentVolumeClaimRetentionPolicy:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  selector:
-    matchLabels:
-      {{ $selector }}
-  template:
-    metadata:
-      labels:
-        {{- include "holdfast.podLabels" (list . "" .Values.podLabels) | nindent 8 }}
-      {{- with merge dict .Values.podAnnotations (include "holdfast.scrapeAnnotations" (list . 7430) | fromYaml) }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
+{{- end }}
       # Gives a leader time to transfer leadership.
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- with .Values.serviceAccountName }}
@@ -254,6 +223,48 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+{{- end -}}
+
+{{- include "holdfast.validate" . -}}
+{{- $name := include "holdfast.fullname" . -}}
+{{- $selector := include "holdfast.selector" (list . "") -}}
+{{- $labels := include "holdfast.podLabels" (list . "" .Values.podLabels) -}}
+{{- $annotations := merge dict .Values.podAnnotations (include "holdfast.scrapeAnnotations" (list . 7430) | fromYaml) -}}
+{{- $spec := include "holdfast.nodeSpec" . -}}
+{{- /* Parsing drops the comments, so that a new comment restarts nothing. */ -}}
+{{- $hash := list $labels $annotations (fromYaml $spec) | toJson | sha256sum | trunc 16 -}}
+{{- include "holdfast.checkRollout" (list . $hash) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "holdfast.metadata" (dict "root" .) | nindent 2 }}
+spec:
+  serviceName: {{ $name }}-nodes
+  # HOLDFAST_PEERS has one entry per replica.
+  replicas: {{ .Values.replicas }}
+  # Node IDs start at 1.
+  ordinals: {start: 1}
+  # Pods start in parallel: bootstrap needs all nodes, and a restart after a power failure needs a quorum.
+  # OrderedReady would deadlock, because the first pod cannot become ready until a second pod exists.
+  # Rolling updates still replace one pod at a time, from the last to the first.
+  podManagementPolicy: Parallel
+  # A rollout waits for the readiness probe. This is only an extra margin: many releases ignore it with the Parallel policy.
+  minReadySeconds: 5
+  {{- with .Values.persistence.retentionPolicy }}
+  persistentVolumeClaimRetentionPolicy:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  selector:
+    matchLabels:
+      {{ $selector }}
+  template:
+    metadata:
+      labels:
+        {{- $labels | nindent 8 }}
+      annotations:
+        {{- merge (dict "holdfast/template-hash" $hash) $annotations | toYaml | nindent 8 }}
+    spec:
+      {{- $spec }}
   {{- /* Claim templates are immutable, so they take neither the common labels nor anything that depends on a version. */}}
   volumeClaimTemplates:
     - apiVersion: v1
