@@ -6,11 +6,22 @@ from pathlib import Path
 from cluster import Cluster
 from deployment import documented, supported_level, version
 from harness.checks import require, wait_until
-from harness.processes import ROOT, run
+from harness.processes import ROOT, require_error, run
 
 from scenarios.backup import wait_for_backup
 from scenarios.load import Load
-from scenarios.release import CHART, VALUES, agents, clients, cluster_id, is_bootstrap_recorded, require_refused, set_values, upgrade, voters
+from scenarios.release import (
+    CHART,
+    VALUES,
+    agents,
+    clients,
+    cluster_id,
+    is_bootstrap_recorded,
+    require_refused,
+    set_values,
+    upgrade,
+    voters,
+)
 
 
 def require_unchanged_authentication() -> None:
@@ -95,6 +106,18 @@ def growth(cluster: Cluster, load: Load) -> None:
     load.passed("raising `replicas` from 3 to 5 adds two voters")
 
 
+def rollback(cluster: Cluster, load: Load) -> None:
+    """Regression: a rollback of the growth stopped two voters."""
+    uids = cluster.uids(1, 2, 3, 4, 5)
+    require_error("ROLLBACK_MUST_NOT_CHANGE_REPLICAS", "helm", "rollback", "holdfast")
+    require(cluster.uids(1, 2, 3, 4, 5) == uids, "the rollback stopped a pod")
+    cluster.follow(documented("status=pending-rollback"))
+    upgrade(cluster)
+    upgrade(cluster, commonAnnotations={"note": "text"})
+    cluster.follow("helm rollback holdfast --wait")
+    load.passed("a rollback is refused across a change of `replicas`, and accepted otherwise")
+
+
 def shrinking(cluster: Cluster, load: Load) -> None:
     require_refused("config.histroy=1h", "config.histroy is not a setting")
     require_refused("replicas=3", "confirmShrinkTo=3")
@@ -108,6 +131,7 @@ def shrinking(cluster: Cluster, load: Load) -> None:
 def scaling(cluster: Cluster, load: Load) -> None:
     cluster.add_hosts(2)
     growth(cluster, load)
+    rollback(cluster, load)
     shrinking(cluster, load)
 
 
