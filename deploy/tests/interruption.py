@@ -10,6 +10,7 @@ import subprocess
 import threading
 import urllib.error
 import urllib.request
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -42,11 +43,14 @@ def interrupt(api: ControlPlane, line: str) -> None:
                 if is_last and response.status < 400:
                     is_cut.set()
                     process.kill()
-                elif not is_watch and not is_cut.is_set():
+                elif not is_cut.is_set():
                     self.send_response_only(response.status)
                     self.send_header("Content-Type", response.headers["Content-Type"])
                     self.end_headers()
-                    self.wfile.write(response.read())
+                    # Helm waits for each hook with a watch, whose response never ends.
+                    with suppress(ConnectionError):
+                        while chunk := response.read1():
+                            self.wfile.write(chunk)
 
         do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = forward
 
