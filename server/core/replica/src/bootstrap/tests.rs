@@ -359,6 +359,18 @@ fn only_the_lowest_id_bootstraps_so_that_lists_of_two_lengths_form_one_cluster()
     assert_eq!(hear(&mut third, &first), Ok(HelloOutcome::Found(record)));
 }
 
+/// Regression test: after the loss of all disks, the advice was to ask the lost cluster for
+/// admission.
+#[test]
+fn joining_node_that_finds_only_empty_peers_recommends_a_restore() {
+    let mut first = joiner(member(1));
+    assert!(first.waiting_for().unwrap().contains("holdfast member add 1"));
+    assert_eq!(hear(&mut first, &joiner(member(2))), Ok(HelloOutcome::Later));
+    assert!(
+        first.waiting_for().unwrap().contains("node 2 has no data either; if all data is lost")
+    );
+}
+
 #[test]
 fn node_with_a_cluster_id_never_bootstraps_and_rejects_other_clusters() {
     let member = cluster()[2].clone();

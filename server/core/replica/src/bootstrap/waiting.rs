@@ -40,6 +40,10 @@ impl MembershipGate {
                  member of cluster {cluster}{also_empty}; if all data is lost, restart all nodes \
                  without --cluster-id and restore a backup"
             ),
+            None if !self.has_seen_cluster() && !empty.is_empty() => format!(
+                "this node is waiting to join the cluster: no member has answered{also_empty}; if \
+                 all data is lost, restart all nodes without --join and restore a backup"
+            ),
             _ if !self.policy.is_automatic || !self.has_seen_cluster() => format!(
                 "this node is waiting to join the cluster: run `holdfast member add {id}`, or \
                  `member replace {id}` if it replaces a member with that ID"

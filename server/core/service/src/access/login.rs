@@ -119,7 +119,8 @@ impl Service {
             return Ok(());
         }
         let message = "authentication is not enabled yet, and until then this node admits only \
-            its --initial-admin";
+            its --initial-admin; with that certificate or that of `admin`, run `holdfast user add \
+            NAME --role admin`";
         Err(Error::not_done(ErrorCode::Unavailable, message))
     }
 
