@@ -179,7 +179,7 @@ impl Issued {
         }
         let [cert, key] = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
         let mut files = Files { cert, key, replaced: None };
-        let list = (name == "ca").then(|| dir.join(super::revoke::LIST));
+        let list = (name == "ca").then(|| dir.join(record::LIST));
         let existing = [&files.cert, &files.key].into_iter().chain(&list).find(|it| it.exists());
         if let Some(existing) = existing.filter(|_| !force) {
             let consequence = if name == "ca" {

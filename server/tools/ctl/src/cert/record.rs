@@ -15,6 +15,8 @@ use super::authority::{Authority, parse, pem};
 use crate::outcome::Failure;
 
 const ISSUED: &str = "issued";
+/// The CA's revocation list, which is its record of what it has revoked.
+pub(super) const LIST: &str = "ca.crl";
 
 /// Records a certificate durably, and returns the path of its copy.
 pub(super) fn add(dir: &Path, name: &str, der: &[u8]) -> Result<PathBuf, Failure> {

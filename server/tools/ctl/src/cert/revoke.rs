@@ -20,14 +20,11 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, ReasonCode};
 
 use super::authority::{Authority, parse, pem};
 use super::issue::{BACKDATE, DAY};
-use super::record::{self, io_failure, replace_public};
+use super::record::{self, LIST, io_failure, replace_public};
 use crate::outcome::Failure;
 
 /// The maximum length of a serial number in RFC 5280.
 const SERIAL_BYTES_MAX: usize = 20;
-
-/// The name of the list in the CA's directory.
-pub(super) const LIST: &str = "ca.crl";
 
 /// The big-endian bytes of a serial number.
 #[derive(Clone, Debug)]
