@@ -19,7 +19,6 @@ use crate::der::Fields;
 use crate::problem::{Defect, RSA_BITS};
 use crate::provider;
 use crate::signature::is_issued_by;
-use crate::signature::is_issued_by;
 use crate::view::{Position, View};
 
 const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
