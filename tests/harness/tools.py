@@ -44,9 +44,9 @@ def cached(name: str, install: Callable[[Path], object]) -> Path:
 
 
 def cargo_executables(*arguments: str, cwd: Path = ROOT, env: Mapping[str, str] | None = None) -> list[Path]:
-    """The programs that a cargo command builds."""
+    """The programs that a cargo command builds, in the order of their names."""
     messages = map(json.loads, output("cargo", *arguments, "--message-format=json-render-diagnostics", cwd=cwd, env=env).splitlines())
-    return sorted(Path(message["executable"]) for message in messages if message.get("executable"))
+    return sorted((Path(message["executable"]) for message in messages if message.get("executable")), key=lambda program: program.name)
 
 
 def build_holdfast(*flags: str) -> Path:
