@@ -97,7 +97,7 @@ def move(kafka: Side, holdfast: Side) -> None:
         abort_transaction(kafka.bootstrap)
         for topic in TOPICS:
             kafka.client.produce(topic, "zstd", rounds["backlog"])
-        read = {group: kafka.client.consume(TOPIC, group, ROUND) for group in (LAGGING, CURRENT)}
+        read = {group: kafka.client.consume(TOPIC, group, ROUND, "read_committed") for group in (LAGGING, CURRENT)}
         path = WORK / "mirror.properties"
         path.write_text(documented_settings({"kafka": kafka.bootstrap, "holdfast": holdfast.bootstrap}))
         mirror = Process("mirror-maker", *java_command("org.apache.kafka.connect.mirror.MirrorMaker", str(path)))
@@ -109,9 +109,9 @@ def move(kafka: Side, holdfast: Side) -> None:
             wait_for_offsets(holdfast, group)
     with check("new-messages-and-offsets-follow"):
         kafka.client.produce(TOPIC, "none", rounds["live"])
-        read[LAGGING] += kafka.client.consume(TOPIC, LAGGING, ROUND // 2)
+        read[LAGGING] += kafka.client.consume(TOPIC, LAGGING, ROUND // 2, "read_committed")
         kafka.client.produce(TOPIC, "none", rounds["unread"])
-        read[CURRENT] += kafka.client.consume(TOPIC, CURRENT, 2 * ROUND)
+        read[CURRENT] += kafka.client.consume(TOPIC, CURRENT, 2 * ROUND, "read_committed")
         wait_for_copy(mirror, kafka, holdfast)
         wait_for_offsets(holdfast, CURRENT)
         mirror.terminate()
