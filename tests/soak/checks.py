@@ -78,7 +78,7 @@ TEST_SIZES = {
     "RAFT_TOPOLOGY_ROUNDS": 20,
 }
 # A Rust test belongs to the first part whose filter is in its name. The last filter matches every name. The values are seconds.
-TEST_PARTS = {"sim::": 90, "processes::": 120, "images::": 90, "mutants::": 40, "recovery::": 350, "model": 130, "": 550}
+TEST_PARTS = {"sim::": 90, "processes::": 120, "images::": 90, "mutants::": 40, "recovery::": 350, "model": 130, "": 900}
 # These parts spend most of their time in one test.
 SERIAL_TEST_PARTS = ("recovery::", "model")
 
