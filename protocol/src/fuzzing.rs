@@ -77,7 +77,7 @@ fn decode_as_every_type(frame: &Frame) {
     }
     match Welcome::decode(kind, frame.body.clone()) {
         Ok(Ok(welcome)) => round_trip(frame, |id, out| welcome.encode_into(id, out)),
-        Ok(Err(error)) => round_trip(frame, |id, out| error.encode_into(id, out)),
+        Ok(Err(error)) => round_trip_error(frame, &error),
         Err(_) => {}
     }
     if let Ok(request) = Request::decode(kind, frame.body.clone()) {
@@ -88,7 +88,9 @@ fn decode_as_every_type(frame: &Frame) {
     if let Ok(response) = Response::decode(kind, frame.body.clone()) {
         // Re-encode the response only if its body fits in one page. A response with more than one
         // page of items can be decoded, but encoding it would panic.
-        if frame.body.len() <= crate::RANGE_PAGE_BYTES_MAX {
+        if let Response::Error(error) = &response {
+            round_trip_error(frame, error);
+        } else if frame.body.len() <= crate::RANGE_PAGE_BYTES_MAX {
             round_trip(frame, |id, out| response.encode_into(id, out));
         }
     }
@@ -131,6 +133,17 @@ fn decode_batch(frame: &Frame) -> Result<Response, DecodeError> {
     let (upto, more, mut events) = (batch.upto, batch.more, Vec::new());
     batch.decode_events(&mut events)?;
     Ok(Response::Events { upto, events, more })
+}
+
+/// Like [`round_trip`], but the error's own extension may follow unknown ones, which decoding
+/// discards. Only its value must therefore survive.
+fn round_trip_error(frame: &Frame, error: &crate::Error) {
+    let fixed_fields = crate::Error { last_position: None, ..error.clone() };
+    round_trip(frame, |id, out| fixed_fields.encode_into(id, out));
+    let mut again = BytesMut::new();
+    error.encode_into(frame.header.request_id, &mut again);
+    let body = again.freeze().slice(frame::HEADER_BYTES..);
+    assert_eq!(crate::Error::decode(body).as_ref(), Ok(error));
 }
 
 /// Asserts that a decoded message encodes to its original bytes, since the encoding is canonical.
