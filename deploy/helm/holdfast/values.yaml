@@ -23,7 +23,7 @@ replicas: 3
 confirmShrinkTo: 0
 
 # `cluster_id` of `holdfast status -o json`. The pods then accept only that cluster's data, and never bootstrap an empty cluster.
-# Helm prevents a second bootstrap by itself; with `helm template` or Argo CD, set this after the first start.
+# Helm prevents a second bootstrap automatically; with `helm template` or Argo CD, set this after the first start.
 clusterId: ""
 
 replacement:
