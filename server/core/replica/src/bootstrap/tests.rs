@@ -366,9 +366,9 @@ fn joining_node_that_finds_only_empty_peers_recommends_a_restore() {
     let mut first = joiner(member(1));
     assert!(first.waiting_for().unwrap().contains("holdfast member add 1"));
     assert_eq!(hear(&mut first, &joiner(member(2))), Ok(HelloOutcome::Later));
-    assert!(
-        first.waiting_for().unwrap().contains("node 2 has no data either; if all data is lost")
-    );
+    let advice = "node 2 has no data either; check that the members are reachable; only if all \
+                  data is lost, restart";
+    assert!(first.waiting_for().unwrap().contains(advice));
 }
 
 #[test]

@@ -37,12 +37,14 @@ impl MembershipGate {
         match self.policy.cluster_id {
             Some(cluster) if !self.has_seen_cluster() => format!(
                 "this node has no data, and --cluster-id forbids bootstrapping: waiting for a \
-                 member of cluster {cluster}{also_empty}; if all data is lost, restart all nodes \
-                 without --cluster-id and restore a backup"
+                 member of cluster {cluster}{also_empty}; check that the members are reachable; \
+                 only if all data is lost, restart all nodes without --cluster-id and restore a \
+                 backup"
             ),
             None if !self.has_seen_cluster() && !empty.is_empty() => format!(
-                "this node is waiting to join the cluster: no member has answered{also_empty}; if \
-                 all data is lost, restart all nodes without --join and restore a backup"
+                "this node is waiting to join the cluster: no member has answered{also_empty}; \
+                 check that the members are reachable; only if all data is lost, restart all \
+                 nodes without --join and restore a backup"
             ),
             _ if !self.policy.is_automatic || !self.has_seen_cluster() => format!(
                 "this node is waiting to join the cluster: run `holdfast member add {id}`, or \
