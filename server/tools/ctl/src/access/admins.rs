@@ -168,7 +168,8 @@ impl Loss {
         };
         let consequence = match self {
             Loss::Authentication => {
-                "disable authentication: every client that can connect would have full access"
+                "disable authentication: every client that can connect would have full access, \
+                 unless the nodes have --initial-admin"
             }
             Loss::LastAdministrator => "leave no user who can manage users and roles",
         };
@@ -180,7 +181,8 @@ impl Loss {
         match self {
             Loss::Authentication => {
                 "authentication is now disabled, and every client that can connect has full \
-                 access; `holdfast user add NAME --role admin` enables it again"
+                 access, unless the nodes have --initial-admin; `holdfast user add NAME --role \
+                 admin` enables it again"
             }
             Loss::LastAdministrator => {
                 "the cluster has no administrator now, and authentication stays enabled; only \
