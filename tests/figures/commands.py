@@ -62,42 +62,42 @@ WORK = "put:1x1,put:30x33,get:1x1,get:30x33"
 WAL = Command(
     "write-ahead-log",
     "cargo bench --features rivals --bench append-rivals -- --rounds 7 --millis 700 --only one,together,batches,recovery,space,flushes",
-    350,
+    295,
 )
-KAFKA = Command("kafka", "tests/figures/kafka.py --rounds 5", 300)
-KAFKA_CLIENT = Command("kafka-client", f"{CHECK_LOGS} kafka-port --round-messages 500000", 540, is_judged=True)
+KAFKA = Command("kafka", "tests/figures/kafka.py --rounds 5", 235)
+KAFKA_CLIENT = Command("kafka-client", f"{CHECK_LOGS} kafka-port --round-messages 500000", 1160, is_judged=True)
 # Kafka's rate rises for minutes, and its default retry interval of 20 ms would delay every transaction.
 KAFKA_TRANSACTIONS = Command(
     "kafka-transactions",
     f"{CHECK_LOGS} kafka-transactions --transactions-warm-up-ms 25000 --kafka-setting add.partitions.to.txn.retry.backoff.ms=1",
-    460,
+    435,
     is_judged=True,
 )
 LIBRARIES = Command(
-    "libraries", f"{COMPARE} --rounds 5 --api native,etcd --rivals etcd --library --etcd-client etcd-load --work {WORK}", 300
+    "libraries", f"{COMPARE} --rounds 5 --api native,etcd --rivals etcd --library --etcd-client etcd-load --work {WORK}", 280
 )
 RAW = Command(
-    "raw", f"{COMPARE} --rounds 3 --api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars --work {WORK},lock:30x33", 430
+    "raw", f"{COMPARE} --rounds 3 --api native,etcd,zookeeper --rivals etcd,zookeeper --zookeeper jars --work {WORK},lock:30x33", 415
 )
 DEGRADED = [
-    degraded("failovers", "--failovers 1 --rival-failovers 1", FAILOVERS, 40),
+    degraded("failovers", "--failovers 1 --rival-failovers 1", FAILOVERS, 30),
     degraded("lasting-faults", "--jobs 6 --backends uring", LASTING_FAULTS, 110),
 ]
 KUBERNETES = [
-    kubernetes("holdfast", 5_000, 45),
-    kubernetes("etcd", 5_000, 50),
-    kubernetes("holdfast", 20_000, 50),
-    kubernetes("etcd", 20_000, 55),
-    kubernetes("holdfast", 50_000, 60),
+    kubernetes("holdfast", 5_000, 42),
+    kubernetes("etcd", 5_000, 44),
+    kubernetes("holdfast", 20_000, 43),
+    kubernetes("etcd", 20_000, 58),
+    kubernetes("holdfast", 50_000, 45),
 ]
 # No point repeats the workload of another point, or of the comparison with etcd and ZooKeeper.
 SCALE = {
-    "connections": scale("connections", "--age 3 --warmup 1 --axis connections=10,100,1000,10000", 43),
+    "connections": scale("connections", "--age 3 --warmup 1 --axis connections=10,100,1000,10000", 40),
     # The load of --age would have 2 GiB of the largest values in flight.
-    "value-bytes": scale("value-bytes", "--warmup 2 --axis value-bytes=16,4096,65536,1048576", 50),
-    "nodes": scale("nodes", "--age 3 --axis nodes=1,3,5 --value-bytes 1024", 38),
+    "value-bytes": scale("value-bytes", "--warmup 2 --axis value-bytes=16,4096,65536,1048576", 45),
+    "nodes": scale("nodes", "--age 3 --axis nodes=1,3,5 --value-bytes 1024", 35),
 }
-RESTARTS = {1_000_000: restart(1_000_000, 30), 10_000_000: restart(10_000_000, 170)}
+RESTARTS = {1_000_000: restart(1_000_000, 35), 10_000_000: restart(10_000_000, 125)}
 
 # The commands of each section, in the order of the page.
 COMMANDS = {

@@ -1,5 +1,6 @@
 """The README's figures for logs: Kafka's client on both systems, holdfast's own client, and every row that holdfast does not win."""
 
+import re
 from collections.abc import Iterator, Sequence
 from statistics import median
 
@@ -15,8 +16,9 @@ def rows(results: Results) -> Iterator[tuple[str, list[list[float]]]]:
     for figure, label in (kafka_client.ROWS | kafka_client.TRANSACTION_ROWS).items():
         yield label, kafka_client.rounds(results, figure)
     for label, names in blocks.LOG_ROWS.items():
-        # The other tables have rates with the same labels.
-        yield label.replace("/s", "/s beside the Rust client"), [blocks.log_rounds(results, name) for name in names]
+        # The other tables have rates with the same labels, and a comma would split a name in the list.
+        name = re.sub(r"Reads/s, (\w+) cache", r"\1-cache reads/s", label).replace("/s", "/s with the Rust client")
+        yield name, [blocks.log_rounds(results, name) for name in names]
 
 
 def overlap(first: Sequence[float], second: Sequence[float]) -> bool:

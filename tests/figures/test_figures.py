@@ -303,6 +303,11 @@ class Publishing(WithResults):
         expected = "ahead in transactions/s of one producer (6 against 5) and p99 latency to a reader (1 ms against 2 ms)."
         self.assertIn(expected, log_headline.block(self.results))
 
+    def test_name_of_a_row_stays_one_item_of_the_headlines_list(self) -> None:
+        # The comma in "Reads/s, cold cache" made two rows of one.
+        self.store(KAFKA, {"cold reads, holdfast": [1], "cold reads, Kafka": [2]})
+        self.assertEqual(log_headline.not_won(self.results), "Kafka was ahead in cold-cache reads/s with the Rust client (2 against 1).")
+
     def test_every_row_is_either_a_rate_or_a_cost_with_a_unit(self) -> None:
         for label, _ in log_headline.rows(self.results):
             self.assertNotEqual("/s" in label, ", in " in label, label)
