@@ -308,6 +308,7 @@ impl Context {
         self.oracle.check_members(raft);
         self.oracle.observe(view);
         if view.leads {
+            self.oracle.check_transfer(raft);
             self.check_bounds(raft);
         }
     }

@@ -13,6 +13,7 @@
 //! - Voters change only by joint consensus.
 //! - A leader steps down if it loses contact with a quorum, or if its disk hangs while healthy
 //!   voters could replace it.
+//! - A leader gives up a leadership transfer that does not complete.
 //! - A node that has recently heard from a leader does not vote, unless that leader is gone.
 //! - The term, the commit index and the applied index never decrease within a process, and a
 //!   restart reproduces the same state hash.
@@ -24,8 +25,11 @@ use raft::{AppendOutcome, Message, NodeId, Raft};
 use replica::Finding;
 use replica::peer_message::PeerMessage;
 
+use self::transfers::Transfers;
 use super::members::Members;
 use super::trace::digest;
+
+mod transfers;
 
 /// A leader must step down within this time after losing its quorum or after its disk hangs, in
 /// microseconds. Several election timeouts, to allow for clock drift and scheduling delays.
@@ -113,6 +117,7 @@ pub struct Oracle {
     /// The number of voters to assume when no membership is known.
     voters: usize,
     members: Members,
+    transfers: Transfers,
     views: BTreeMap<NodeId, NodeView>,
     /// For each `(receiver, sender)` pair, when the receiver last got a message from the sender.
     heard: BTreeMap<(NodeId, NodeId), u64>,
@@ -243,6 +248,14 @@ impl Oracle {
         if upto > from
             && let Err(reason) = self.members.committing(raft, from, upto)
         {
+            self.fail(|| reason);
+        }
+    }
+
+    /// Checks the duration of a leader's leadership transfer after an event-loop iteration.
+    pub fn check_transfer(&mut self, raft: &Raft) {
+        let begun_us = self.begun.get(&raft.id()).copied().unwrap_or(0);
+        if let Err(reason) = self.transfers.check(raft, begun_us, self.now_us) {
             self.fail(|| reason);
         }
     }
