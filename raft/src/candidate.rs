@@ -41,6 +41,17 @@ impl PreCandidate {
             && !core.bugs().fixed_timeouts()
     }
 
+    /// Repeats the request to every member that has not granted it, after a rival's request. They
+    /// may have rejected it while they still heard the leader. The rival's grant alone may be no
+    /// quorum, and the rival then waits for this node.
+    pub(crate) fn ask_again(&self, core: &mut Core) {
+        for member in core.log.membership().members() {
+            if !self.granted.contains(&member) {
+                core.send(member, pre_vote(core));
+            }
+        }
+    }
+
     /// Abandons this attempt for a rival, unless this node [has done so before](Core::give_way).
     pub(crate) fn give_way(&mut self, core: &mut Core) {
         self.is_withdrawn |= core.give_way(core.ticks() - self.since);
@@ -77,7 +88,7 @@ impl PreCandidate {
     }
 }
 
-pub(crate) fn pre_vote(core: &Core) -> Message {
+fn pre_vote(core: &Core) -> Message {
     Message::PreVote { term: core.term().next(), last: core.log.last_id() }
 }
 

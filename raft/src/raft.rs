@@ -9,7 +9,7 @@ mod queries;
 
 use bytes::Bytes;
 
-use crate::candidate::{Candidate, PreCandidate, pre_vote};
+use crate::candidate::{Candidate, PreCandidate};
 use crate::core::{Core, Next, is_in_range};
 use crate::follower::Follower;
 use crate::leader::Leader;
@@ -252,14 +252,15 @@ impl Raft {
         }
         let hears_a_leader = self.hears_a_leader();
         let core = &mut self.core;
-        let goes_first =
-            matches!(&self.role, Role::PreCandidate(own) if own.precedes(core, from, term, last));
-        let granted = !hears_a_leader && !goes_first && core.could_vote(term, last);
-        core.reply_to_pre_vote(from, granted.then_some(term));
-        if goes_first {
-            // The rival no longer hears a leader, but may have rejected this node while it did.
-            core.send(from, pre_vote(core));
+        if let Role::PreCandidate(own) = &self.role
+            && own.precedes(core, from, term, last)
+        {
+            core.reply_to_pre_vote(from, None);
+            own.ask_again(core);
+            return None;
         }
+        let granted = !hears_a_leader && core.could_vote(term, last);
+        core.reply_to_pre_vote(from, granted.then_some(term));
         if granted {
             if let Role::PreCandidate(own) = &mut self.role {
                 own.give_way(core);

@@ -82,6 +82,25 @@ fn pre_vote_is_retried_for_a_follower_that_detects_the_failure_late() {
     expect_leader(&mut world, 3, 2);
 }
 
+/// Regression: node 2 made its rival give way, but asked only that rival again. Neither had a
+/// quorum, so the failover took another election timeout.
+#[test]
+fn node_that_goes_first_asks_every_voter_that_has_rejected_it_again() {
+    for count in [3, 5, 7, 9] {
+        let (mut world, rest) = (with_leader(count, 7), (2..=count).collect::<Vec<_>>());
+        // The leader hangs, and node 2 times out while the others would still wait for it.
+        world.campaign(2);
+        world.settle_among(&rest);
+        assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
+        for &id in &rest[2..] {
+            world.ticks(id, ELECTION_TICKS);
+        }
+        world.campaign(3);
+        world.settle_among(&rest);
+        assert_eq!(world.node(2).role(), RoleKind::Leader, "{count} nodes");
+    }
+}
+
 #[test]
 fn candidate_with_a_slow_disk_is_not_preempted() {
     let mut world = with_leader(3, 7);
