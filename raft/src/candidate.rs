@@ -21,13 +21,15 @@ pub(crate) struct PreCandidate {
     granted: Vec<NodeId>,
     /// Whether this node has given way to a rival. It asks again when its timer expires.
     is_withdrawn: bool,
+    /// Whether this node has asked a rival to give way, and no grant has arrived since.
+    has_rival: bool,
     /// This node's undecided election in the current term, if it was a candidate.
     pub(crate) election: Option<Candidate>,
 }
 
 impl PreCandidate {
     pub(crate) fn new(since: u64, election: Option<Candidate>) -> PreCandidate {
-        PreCandidate { since, granted: Vec::new(), is_withdrawn: false, election }
+        PreCandidate { since, granted: Vec::new(), is_withdrawn: false, has_rival: false, election }
     }
 
     /// Whether this node goes before `rival`, whose request for `term` has crossed its own. The
@@ -41,15 +43,12 @@ impl PreCandidate {
             && !core.bugs().fixed_timeouts()
     }
 
-    /// Repeats the request to every member that has not granted it, after a rival's request. They
-    /// may have rejected it while they still heard the leader. The rival's grant alone may be no
-    /// quorum, and the rival then waits for this node.
-    pub(crate) fn ask_again(&self, core: &mut Core) {
-        for member in core.log.membership().members() {
-            if !self.granted.contains(&member) {
-                core.send(member, pre_vote(core));
-            }
-        }
+    /// Rejects a rival that this node [precedes](Self::precedes), and asks it to give way. The
+    /// rival no longer hears a leader, but may have rejected this node while it did.
+    pub(crate) fn go_first(&mut self, core: &mut Core, rival: NodeId) {
+        core.reply_to_pre_vote(rival, None);
+        core.send(rival, pre_vote(core));
+        self.has_rival = true;
     }
 
     /// Abandons this attempt for a rival, unless this node [has done so before](Core::give_way).
@@ -72,15 +71,32 @@ impl PreCandidate {
 
     pub(crate) fn handle_reply(
         &mut self,
-        core: &Core,
+        core: &mut Core,
         from: NodeId,
         term: Term,
         granted: bool,
     ) -> Option<Next> {
         if granted && term == core.term().next() {
-            return self.count(core, from).filter(|_| !self.is_withdrawn);
+            let next = self.count(core, from);
+            if self.is_withdrawn {
+                return None;
+            }
+            if std::mem::take(&mut self.has_rival) && next.is_none() {
+                self.ask_again(core);
+            }
+            return next;
         }
         (!granted && term > core.term()).then_some(Next::Follower { term })
+    }
+
+    /// Repeats the request to the members that have not granted it, since they too may have stopped
+    /// hearing the leader. Before the rival's grant, that could make both nodes candidates.
+    fn ask_again(&self, core: &mut Core) {
+        for member in core.log.membership().members() {
+            if !self.granted.contains(&member) {
+                core.send(member, pre_vote(core));
+            }
+        }
     }
 
     fn count(&mut self, core: &Core, from: NodeId) -> Option<Next> {

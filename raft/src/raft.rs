@@ -252,11 +252,10 @@ impl Raft {
         }
         let hears_a_leader = self.hears_a_leader();
         let core = &mut self.core;
-        if let Role::PreCandidate(own) = &self.role
+        if let Role::PreCandidate(own) = &mut self.role
             && own.precedes(core, from, term, last)
         {
-            core.reply_to_pre_vote(from, None);
-            own.ask_again(core);
+            own.go_first(core, from);
             return None;
         }
         let granted = !hears_a_leader && core.could_vote(term, last);

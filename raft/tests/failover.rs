@@ -2,7 +2,7 @@
 //! and D9).
 
 use raft::simulated::scripted;
-use raft::simulated::world::World;
+use raft::simulated::world::{InFlight, World};
 use raft::{Config, Link, NodeId, RoleKind, Term};
 
 const TURN_TICKS: u64 = 5;
@@ -38,6 +38,31 @@ fn with_node_2_behind() -> World {
     world.propose(1).expect("the node is the leader");
     world.settle_among(&[1, 3]);
     world
+}
+
+/// A cluster whose leader hangs. Node 2 timed out first, and all others rejected it. Now they no
+/// longer hear the leader, and node 3 has just requested their pre-votes.
+fn with_rival_pre_candidates(count: u64) -> World {
+    let (mut world, rest) = (with_leader(count, 7), (2..=count).collect::<Vec<_>>());
+    world.campaign(2);
+    world.settle_among(&rest);
+    assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
+    for &id in &rest[2..] {
+        world.ticks(id, ELECTION_TICKS);
+    }
+    world.campaign(3);
+    world
+}
+
+/// Delivers the pending messages on these links, in this order.
+fn deliver(world: &mut World, links: &[(u64, u64)]) {
+    for &(from, to) in links {
+        world.ready(from);
+        let is_on_link = |it: &InFlight| (it.from.0, it.envelope.to.0) == (from, to);
+        while let Some(at) = world.wire.iter().position(is_on_link) {
+            world.deliver_at(at);
+        }
+    }
 }
 
 #[test]
@@ -87,18 +112,22 @@ fn pre_vote_is_retried_for_a_follower_that_detects_the_failure_late() {
 #[test]
 fn node_that_goes_first_asks_every_voter_that_has_rejected_it_again() {
     for count in [3, 5, 7, 9] {
-        let (mut world, rest) = (with_leader(count, 7), (2..=count).collect::<Vec<_>>());
-        // The leader hangs, and node 2 times out while the others would still wait for it.
-        world.campaign(2);
-        world.settle_among(&rest);
-        assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
-        for &id in &rest[2..] {
-            world.ticks(id, ELECTION_TICKS);
-        }
-        world.campaign(3);
+        let (mut world, rest) = (with_rival_pre_candidates(count), (2..=count).collect::<Vec<_>>());
         world.settle_among(&rest);
         assert_eq!(world.node(2).role(), RoleKind::Leader, "{count} nodes");
     }
+}
+
+/// If node 2 asked the others before its rival had answered, both could become candidates.
+#[test]
+fn node_that_goes_first_does_not_split_the_vote_with_a_faster_rival() {
+    let mut world = with_rival_pre_candidates(5);
+    deliver(&mut world, &[(3, 2), (3, 4), (3, 5), (4, 3), (5, 3)]);
+    assert_eq!(world.node(3).role(), RoleKind::Candidate);
+    deliver(&mut world, &[(2, 4), (2, 5), (4, 2), (5, 2)]);
+    assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
+    world.settle_among(&[2, 3, 4, 5]);
+    assert_eq!(world.node(3).role(), RoleKind::Leader);
 }
 
 #[test]
