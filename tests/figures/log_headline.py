@@ -14,7 +14,7 @@ ROWS = {"appends with the default batch size": "Producer's defaults", "appends t
 def rows(results: Results) -> Iterator[tuple[str, list[list[float]]]]:
     """The label of every row that compares holdfast with Kafka, and the rounds of its columns, of which holdfast's is the first."""
     for figure, label in (kafka_client.ROWS | kafka_client.TRANSACTION_ROWS).items():
-        yield label, kafka_client.rounds(results, figure)
+        yield label.replace("Reads/s", "Reads/s with the Java client"), kafka_client.rounds(results, figure)
     for label, names in blocks.LOG_ROWS.items():
         # The other tables have rates with the same labels, and a comma would split a name in the list.
         name = re.sub(r"Reads/s, (\w+) cache", r"\1-cache reads/s", label).replace("/s", "/s with the Rust client")

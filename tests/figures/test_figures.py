@@ -279,14 +279,14 @@ class Publishing(WithResults):
 
     def test_headline_names_a_row_unless_holdfast_wins_it_beyond_the_noise(self) -> None:
         ahead, noise = "Kafka was ahead in ", "The two systems were within the noise of each other in "
-        start = "time from the start to the first acknowledged message"
+        reads, start = "reads/s with the Java client", "time from the start to the first acknowledged message"
         cases = [
             ("reads", [5, 6], [3, 4], ""),
-            ("reads", [3], [4], f"{ahead}reads/s (4 against 3)."),
-            ("reads", [1, 3, 9], [4], f"{ahead}reads/s (4 against 3)."),
-            ("reads", [3, 5, 6], [4], f"{noise}reads/s."),
-            ("reads", [102], [101], f"{noise}reads/s."),
-            ("reads", [101], [102], f"{noise}reads/s."),
+            ("reads", [3], [4], f"{ahead}{reads} (4 against 3)."),
+            ("reads", [1, 3, 9], [4], f"{ahead}{reads} (4 against 3)."),
+            ("reads", [3, 5, 6], [4], f"{noise}{reads}."),
+            ("reads", [102], [101], f"{noise}{reads}."),
+            ("reads", [101], [102], f"{noise}{reads}."),
             ("reads", [], [4], ""),
             ("reads", [4], [], ""),
             ("start", [3], [4], ""),
