@@ -10,6 +10,8 @@
 //! Two candidates in one term can split the vote, so a node gives way to the first rival whose
 //! pre-vote it grants. It does so once per term; `docs/internals/raft.md` argues why that is live.
 
+use std::collections::BTreeSet;
+
 use crate::core::{Core, Next};
 use crate::{LogId, Message, NodeId, Term};
 
@@ -21,15 +23,16 @@ pub(crate) struct PreCandidate {
     granted: Vec<NodeId>,
     /// Whether this node has given way to a rival. It asks again when its timer expires.
     is_withdrawn: bool,
-    /// Whether this node has asked a rival to give way, and no grant has arrived since.
-    has_rival: bool,
+    /// The rivals that this node has asked to give way, and that have not granted its request yet.
+    rivals: BTreeSet<NodeId>,
     /// This node's undecided election in the current term, if it was a candidate.
     pub(crate) election: Option<Candidate>,
 }
 
 impl PreCandidate {
     pub(crate) fn new(since: u64, election: Option<Candidate>) -> PreCandidate {
-        PreCandidate { since, granted: Vec::new(), is_withdrawn: false, has_rival: false, election }
+        let (granted, rivals) = (Vec::new(), BTreeSet::new());
+        PreCandidate { since, granted, is_withdrawn: false, rivals, election }
     }
 
     /// Whether this node goes before `rival`, whose request for `term` has crossed its own. The
@@ -48,7 +51,7 @@ impl PreCandidate {
     pub(crate) fn go_first(&mut self, core: &mut Core, rival: NodeId) {
         core.reply_to_pre_vote(rival, None);
         core.send(rival, pre_vote(core));
-        self.has_rival = true;
+        self.rivals.insert(rival);
     }
 
     /// Abandons this attempt for a rival, unless this node [has done so before](Core::give_way).
@@ -81,7 +84,7 @@ impl PreCandidate {
             if self.is_withdrawn {
                 return None;
             }
-            if std::mem::take(&mut self.has_rival) && next.is_none() {
+            if self.rivals.remove(&from) && self.rivals.is_empty() && next.is_none() {
                 self.ask_again(core);
             }
             return next;
@@ -90,7 +93,7 @@ impl PreCandidate {
     }
 
     /// Repeats the request to the members that have not granted it, since they too may have stopped
-    /// hearing the leader. Before the rival's grant, that could make both nodes candidates.
+    /// hearing the leader. Before each rival's grant, that could make two nodes candidates.
     fn ask_again(&self, core: &mut Core) {
         for member in core.log.membership().members() {
             if !self.granted.contains(&member) {

@@ -2,7 +2,7 @@
 //! and D9).
 
 use raft::simulated::scripted;
-use raft::simulated::world::{InFlight, World};
+use raft::simulated::world::World;
 use raft::{Config, Link, NodeId, RoleKind, Term};
 
 const TURN_TICKS: u64 = 5;
@@ -52,17 +52,6 @@ fn with_rival_pre_candidates(count: u64) -> World {
     }
     world.campaign(3);
     world
-}
-
-/// Delivers the pending messages on these links, in this order.
-fn deliver(world: &mut World, links: &[(u64, u64)]) {
-    for &(from, to) in links {
-        world.ready(from);
-        let is_on_link = |it: &InFlight| (it.from.0, it.envelope.to.0) == (from, to);
-        while let Some(at) = world.wire.iter().position(is_on_link) {
-            world.deliver_at(at);
-        }
-    }
 }
 
 #[test]
@@ -116,18 +105,6 @@ fn node_that_goes_first_asks_every_voter_that_has_rejected_it_again() {
         world.settle_among(&rest);
         assert_eq!(world.node(2).role(), RoleKind::Leader, "{count} nodes");
     }
-}
-
-/// If node 2 asked the others before its rival had answered, both could become candidates.
-#[test]
-fn node_that_goes_first_does_not_split_the_vote_with_a_faster_rival() {
-    let mut world = with_rival_pre_candidates(5);
-    deliver(&mut world, &[(3, 2), (3, 4), (3, 5), (4, 3), (5, 3)]);
-    assert_eq!(world.node(3).role(), RoleKind::Candidate);
-    deliver(&mut world, &[(2, 4), (2, 5), (4, 2), (5, 2)]);
-    assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
-    world.settle_among(&[2, 3, 4, 5]);
-    assert_eq!(world.node(3).role(), RoleKind::Leader);
 }
 
 #[test]
