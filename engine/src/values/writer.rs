@@ -16,6 +16,8 @@
 //! | History | Fourth | `Entries`, but none once growth is refused | When full |
 //! | Packing | Last | As for the history | When full |
 //!
+//! On a full disk, a segment is also sealed once all its values are dead.
+//!
 //! Only one frame is in flight across all lanes. The garbage collector has one batch at a time, so
 //! it cannot starve the others.
 //!
@@ -350,22 +352,32 @@ impl ValueLog {
             let has_decided = segment.pending.len() < before;
             segment.has_committed |= has_decided && decision == Decision::Commit;
         }
-        if owner == ValuesOwner::Snapshot {
-            self.seal_decided();
+        // Another snapshot may never arrive to fill the segment.
+        if owner == ValuesOwner::Snapshot && self.idle_slot(owner).is_some() {
+            self.seal(owner);
         }
         self.update_retention(capture_seq);
     }
 
-    /// Finishes the current segment of snapshot values once all its batches are committed or
-    /// dropped. The segment is not left open, because another snapshot may never arrive to fill it.
-    fn seal_decided(&mut self) {
-        let Lane { queue, writer } = &self.lanes[lane_of(ValuesOwner::Snapshot)];
-        let Some(open) = writer.segment() else { return };
-        let is_decided =
-            |segment: &RetainedSegment| segment.slot == open.slot && segment.pending.is_empty();
-        if queue.is_empty() && self.segments.iter().any(is_decided) {
-            self.seal(ValuesOwner::Snapshot);
+    /// Finishes each open segment that is idle and whose log file `is_dead`, so that checkpoints
+    /// can free the file. `capture_seq` counts the states captured for checkpoints so far.
+    pub(crate) fn seal_dead(&mut self, is_dead: impl Fn(u32) -> bool, capture_seq: u64) {
+        let owners: Vec<_> = self.segments.iter().map(|segment| segment.owner).collect();
+        for owner in owners {
+            if self.idle_slot(owner).is_some_and(&is_dead) {
+                self.seal(owner);
+            }
         }
+        self.update_retention(capture_seq);
+    }
+
+    /// Returns the log file of the open segment of `owner`, if all its batches are committed or
+    /// dropped, and none is queued.
+    fn idle_slot(&self, owner: ValuesOwner) -> Option<u32> {
+        let Lane { queue, writer } = &self.lanes[lane_of(owner)];
+        let slot = writer.segment()?.slot;
+        let is_decided = |it: &RetainedSegment| it.slot == slot && it.pending.is_empty();
+        (queue.is_empty() && self.segments.iter().any(is_decided)).then_some(slot)
     }
 
     /// Updates the retention state of the value segments (log files that hold only values). A

@@ -554,6 +554,55 @@ fn repairs_leave_room_for_entries_on_a_full_disk() {
     }
 }
 
+/// Returns a store whose moved values are in an open value segment.
+fn with_moved_values() -> (World, Store) {
+    let (mut world, mut store) = (eager(), Store::default());
+    mix_of_cold_and_hot(&mut store, &mut world, 6);
+    run_checkpoints(&mut world, &mut store);
+    assert_eq!(world.engine().status().slots_values, 1);
+    (world, store)
+}
+
+/// Lets the garbage collector search, and frees what checkpoints can free.
+fn run_checkpoints(world: &mut World, store: &mut Store) {
+    for _ in 0..4 {
+        store.put(world, &[0], 0);
+        store.checkpoint(world, 0);
+        (0..100).for_each(|_| store.turn(world));
+    }
+}
+
+/// Makes the disk too small for the reserve of the next checkpoint.
+fn starve(world: &mut World) {
+    world.disk.set_capacity(Some(world.disk.used_bytes()));
+    world.engine().expect_checkpoint(1 << 30);
+}
+
+/// Regression: an open value segment kept its log file on a full disk, although all its values
+/// were deleted. A drained cluster therefore accepted less data than a new one.
+#[test]
+fn full_disk_gets_back_an_open_value_segment_without_live_values() {
+    let (mut world, mut store) = with_moved_values();
+    store.put(&mut world, &(500..506).chain(1_000..1_012).collect::<Vec<_>>(), 0);
+    run_checkpoints(&mut world, &mut store);
+    assert_eq!(world.engine().status().slots_values, 1, "with enough space, it stays open");
+    starve(&mut world);
+    run_checkpoints(&mut world, &mut store);
+    assert_eq!(world.engine().status().slots_values, 0);
+}
+
+#[test]
+fn open_value_segment_with_live_values_stays_open_on_a_full_disk() {
+    let (mut world, mut store) = with_moved_values();
+    starve(&mut world);
+    run_checkpoints(&mut world, &mut store);
+    let before = world.engine().status();
+    run_checkpoints(&mut world, &mut store);
+    let after = world.engine().status();
+    assert_eq!((after.slots_values, after.values_moved), (1, before.values_moved));
+    store.check(&mut world, "on the full disk");
+}
+
 /// Regression: an incoming snapshot and the garbage collector shared one write queue. On a full
 /// disk, the snapshot waited for a free log file. Only the garbage collector could free one, but
 /// its writes were queued behind the snapshot's.

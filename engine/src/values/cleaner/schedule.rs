@@ -171,6 +171,7 @@ impl Cleaning {
     }
 
     /// Begins a garbage collection run if the eligible log files contain too much dead data.
+    /// Otherwise, on a full disk, gives up the open value segments that hold only dead values.
     fn search_victims(&mut self, index: &dyn ValueIndex, context: &mut CleanContext<'_>) {
         (self.needs_search, self.searched_at_bytes) = (false, context.written_bytes);
         let is_useful = |slot| self.urgency == Urgency::Full || !index.is_retained(slot);
@@ -187,6 +188,11 @@ impl Cleaning {
         };
         let victims = choose(candidates.collect(), self.slot_bytes, percent);
         if victims.is_empty() {
+            // Only now, because a run would need the rest of the collector's own segment.
+            if self.urgency == Urgency::Full {
+                let is_dead = |slot| index.live_bytes(slot) == 0 && !index.is_retained(slot);
+                context.values.seal_dead(is_dead, context.capture_seq);
+            }
             return;
         }
         let live = victims.iter().map(|slot| index.live_bytes(*slot)).sum();
