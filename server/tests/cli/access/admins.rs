@@ -11,10 +11,11 @@ const OVERRIDE: &str = "--allow-no-admin";
 fn removing_the_last_user_needs_a_flag_warns_and_is_audited() {
     let mut node = start();
     let root = |arguments: &[&str]| node.run_as("root", arguments);
-    root(&["user", "remove", "root"]).expect(1, &["disable authentication", OVERRIDE]);
+    root(&["user", "remove", "root"])
+        .expect(1, &["disable authentication", "--initial-admin", OVERRIDE]);
     node.run(&["get", "app/a"]).expect(1, &["unauthenticated"]);
     root(&["user", "remove", "root", OVERRIDE])
-        .expect(0, &["warning: authentication is now disabled"]);
+        .expect(0, &["warning: authentication is now disabled", "--initial-admin"]);
     node.run(&["get", "app/a"]).expect(0, &[]);
     let log = node.stop();
     let (_, later) = log.split_once("authentication is enabled").expect(&log);
