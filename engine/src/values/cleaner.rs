@@ -50,6 +50,12 @@ pub trait ValueIndex {
     /// [`crate::value_footprint`].
     fn live_bytes(&self, slot: u32) -> u64;
 
+    /// Total size of the values in log file `slot` that are not live, but that the caller still
+    /// reads. They are not moved.
+    fn superseded_bytes(&self, _slot: u32) -> u64 {
+        0
+    }
+
     /// Whether the caller would keep log file `slot` even without live values. Such a file is
     /// collected only on a full disk.
     fn is_retained(&self, _slot: u32) -> bool {

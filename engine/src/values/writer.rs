@@ -16,7 +16,7 @@
 //! | History | Fourth | `Entries`, but none once growth is refused | When full |
 //! | Packing | Last | As for the history | When full |
 //!
-//! On a full disk, a segment is also sealed once all its values are dead.
+//! On a full disk, the garbage collector also seals any segment whose values are all dead.
 //!
 //! Only one frame is in flight across all lanes. The garbage collector has one batch at a time, so
 //! it cannot starve the others.
@@ -453,5 +453,26 @@ mod tests {
         assert_eq!(values.complete().len(), 1);
         assert!(values.release_segments(None));
         assert_eq!(values.slots_in_use().count(), 0);
+    }
+
+    #[test]
+    fn dead_segment_is_sealed_only_when_idle_and_then_waits_for_checkpoints() {
+        let (tail, owner) = (Arc::new(RwLock::new(RecentFrames::new(0))), ValuesOwner::History);
+        let mut values = ValueLog::new(1, &Options::default(), 0, 1, &tail);
+        let seals = |values: &mut ValueLog| {
+            values.seal_dead(|_| true, 5);
+            !values.take_sealed().is_empty()
+        };
+        for _ in 0..2 {
+            let id = values.append(owner, Bytes::from_static(&[7; 64]));
+            assert!(!seals(&mut values), "a batch is queued");
+            assert!(values.next_frame(owner, Some(3), 0, &mut NoCache).is_some());
+            values.complete();
+            assert!(!seals(&mut values), "a batch is undecided");
+            values.commit(owner, id, 0);
+        }
+        assert!(seals(&mut values));
+        assert!(!values.release_segments(Some(5)), "a state captured earlier may need it");
+        assert!(values.release_segments(Some(6)));
     }
 }

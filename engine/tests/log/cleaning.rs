@@ -36,12 +36,23 @@ struct Store {
     /// Counter that makes every value unique.
     puts: u64,
     random: u64,
+    /// What the store reports for every log file.
+    superseded_bytes: u64,
+    is_retained: bool,
 }
 
 impl ValueIndex for Store {
     fn live_bytes(&self, slot: u32) -> u64 {
         let there = self.items.iter().filter(|(_, item)| item.location.slot() == slot);
         there.map(|(key, item)| engine::value_footprint(key.len(), item.value.len()) as u64).sum()
+    }
+
+    fn superseded_bytes(&self, _slot: u32) -> u64 {
+        self.superseded_bytes
+    }
+
+    fn is_retained(&self, _slot: u32) -> bool {
+        self.is_retained
     }
 
     fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
@@ -587,8 +598,11 @@ fn full_disk_gets_back_an_open_value_segment_without_live_values() {
     run_checkpoints(&mut world, &mut store);
     assert_eq!(world.engine().status().slots_values, 1, "with enough space, it stays open");
     starve(&mut world);
-    run_checkpoints(&mut world, &mut store);
-    assert_eq!(world.engine().status().slots_values, 0);
+    for (superseded_bytes, is_retained, open) in [(1, false, 1), (0, true, 1), (0, false, 0)] {
+        (store.superseded_bytes, store.is_retained) = (superseded_bytes, is_retained);
+        run_checkpoints(&mut world, &mut store);
+        assert_eq!(world.engine().status().slots_values, open, "{superseded_bytes} {is_retained}");
+    }
 }
 
 #[test]

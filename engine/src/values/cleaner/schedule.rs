@@ -190,7 +190,10 @@ impl Cleaning {
         if victims.is_empty() {
             // Only now, because a run would need the rest of the collector's own segment.
             if self.urgency == Urgency::Full {
-                let is_dead = |slot| index.live_bytes(slot) == 0 && !index.is_retained(slot);
+                let is_dead = |slot| {
+                    index.live_bytes(slot) + index.superseded_bytes(slot) == 0
+                        && !index.is_retained(slot)
+                };
                 context.values.seal_dead(is_dead, context.capture_seq);
             }
             return;

@@ -22,6 +22,10 @@ impl ValueIndex for Cleanable<'_> {
         self.0.live_bytes(slot)
     }
 
+    fn superseded_bytes(&self, slot: u32) -> u64 {
+        self.0.superseded_bytes(slot)
+    }
+
     /// The feed points to the old location of a moved value, so moving it would free nothing.
     fn is_retained(&self, slot: u32) -> bool {
         self.0.feed().runs().keeps_slot(slot)
