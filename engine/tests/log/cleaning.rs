@@ -600,6 +600,8 @@ fn full_disk_gets_back_an_open_value_segment_without_live_values() {
     starve(&mut world);
     for (superseded_bytes, is_retained, open) in [(1, false, 1), (0, true, 1), (0, false, 0)] {
         (store.superseded_bytes, store.is_retained) = (superseded_bytes, is_retained);
+        (0..100).for_each(|_| store.turn(&mut world));
+        assert_eq!(world.engine().status().slots_values, 1, "only checkpoints free it");
         run_checkpoints(&mut world, &mut store);
         assert_eq!(world.engine().status().slots_values, open, "{superseded_bytes} {is_retained}");
     }
