@@ -45,6 +45,8 @@ def main() -> None:
     with check(f"{library}-{'uses' if library == 'java' else 'lacks'}-kip-890"):
         scene = Scene(seed=1, timeout_s=TIMEOUT_S)
         writer, copier = Writer(scene, library), Copier(scene, library)
+        # An abort in librdkafka can discard a batch that already has sequence numbers, so that the next transaction fails.
+        writer.flushes_before_abort = copier.flushes_before_abort = library == "librdkafka"
         # The copier needs input for all its transactions.
         for _ in range(100):
             writer.step("commit")

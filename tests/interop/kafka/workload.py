@@ -96,6 +96,7 @@ class Writer:
         self.shell = Shell(library, self.name, scene.brokers.bootstrap)
         # The next transaction that begins releases this request between its writes.
         self.due: Delay | None = None
+        self.flushes_before_abort = False
         self.commits, self.errors = 0, list[str]()
         # The last offset that this client has committed for each partition of `INPUT`.
         self.offsets: dict[int, int] = {}
@@ -143,6 +144,8 @@ class Writer:
         self._send(transaction, topic, values[(count + 1) // 2 :])
         if outcome == "commit":
             self.history.add("commit", transaction)
+        elif self.flushes_before_abort:
+            self._flush()
         self.shell.call(outcome)
         self.history.add("end", transaction, "committed" if outcome == "commit" else "aborted")
         if outcome == "commit":
